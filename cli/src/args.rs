@@ -301,7 +301,7 @@ pub struct Run {
     pub local: LocalArgs,
     /// Continue the newest sweep of this spec. You can raise limits and epochs in the spec first,
     /// and after its end also change ranges or add search.confirm
-    #[arg(long, conflicts_with_all = ["interactive", "tty"])]
+    #[arg(long, conflicts_with_all = ["interactive", "tty", "from_checkpoint"])]
     pub resume: bool,
     /// Train on a cluster such as Slurm, with the [[pools]] of this file (TOML). The jobs end with
     /// this command

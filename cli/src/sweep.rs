@@ -5,8 +5,10 @@ mod console;
 pub mod edit;
 pub mod export;
 pub mod foreground;
+mod from_checkpoint;
 pub mod importance;
 pub mod init;
+pub mod learning_rate;
 pub mod logs;
 pub mod pipeline;
 pub mod plot;
@@ -22,6 +24,7 @@ pub mod suggest;
 mod survey;
 pub mod unfinished;
 pub mod validate;
+pub mod warm_start;
 
 use std::time::Duration;
 

@@ -16,8 +16,11 @@ use bonfire_client::sweep::own;
 use bonfire_client::{Error, text};
 use bonfire_domain::cluster::DROPPED;
 use bonfire_domain::messages::command::TrialAction;
+use bonfire_domain::model::settings::CONTINUATION;
 use bonfire_domain::search::{Assignment, Value};
-use bonfire_domain::view::{SweepRow, SweepStatus, TrialDocument, TrialStatus, value_from_json};
+use bonfire_domain::view::{
+    FleetDocument, SweepRow, SweepStatus, TrialDocument, TrialStatus, value_from_json,
+};
 use bonfire_proto::wire::{Action, ControlTrial, Fork};
 
 use crate::args::{ForkTrial, Global, Metrics, ResumeTrial, TrialCommand};
@@ -26,7 +29,7 @@ use crate::output::errors::{Exit, Outcome};
 use crate::output::table::{self, LongTable};
 use crate::output::{is_json, json, note, print, print_result, write};
 use crate::sweep::foreground::{Foreground, Interrupt};
-use crate::sweep::{self, logs, plot};
+use crate::sweep::{self, learning_rate, logs, plot};
 
 pub async fn run(global: &Global, command: &TrialCommand) -> Outcome {
     match command {
@@ -154,9 +157,11 @@ async fn resume(global: &Global, args: &ResumeTrial) -> Outcome {
 async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
     let (placement, others) = placement::split(&args.overrides);
     if let Some((path, _)) = others.first() {
-        let text =
-            format!("{path}: only the workers, the device and the virtual shards can change here");
-        return Err(Error::invalid(text).hint("bonfire trial fork changes parameters"));
+        let text = format!(
+            "{path}: only the workers, the device, the virtual shards and checkpoint.keep can change here"
+        );
+        return Err(Error::invalid(text)
+            .hint("bonfire trial fork --epochs N --set PATH=VALUE changes parameters"));
     }
 
     let epochs = args.epochs;
@@ -190,7 +195,7 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
                 before.row.length().0,
                 before.row.length().1
             ));
-            return Err(failure.hint(format!("to train it longer: bonfire trial resume {0} --epochs N{flags}; with other values: bonfire trial fork {0}@STEP --set PARAMETER=VALUE{flags} (steps: bonfire checkpoint list {0}{flags})", before.row.trial)));
+            return Err(failure.hint(format!("to train it longer: bonfire trial resume {0} --epochs N{flags}; with other values: bonfire trial fork {0} --epochs N --set PARAMETER=VALUE{flags}", before.row.trial)));
         }
         _ => {}
     }
@@ -208,6 +213,7 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
         Some(epochs) => TrialAction::TrainTo { epochs },
         None => TrialAction::Resume,
     };
+    let from_step = before.checkpoints.last().map_or(0, |last| last.step);
     let trial = before.row.trial;
     let action = Action::Trial(ControlTrial { trial, action });
     let name = placement::change_with(&front.link, &sweep.sweep, placement, action).await?;
@@ -223,6 +229,7 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
         )));
     }
 
+    learning_rate::note_last_stage(&front.link, &document, from_step).await;
     start_workers(front, &sweep).await?;
     follow_to_end(front, document, "is resumed").await
 }
@@ -235,14 +242,34 @@ async fn fork(global: &Global, args: &ForkTrial) -> Outcome {
 }
 
 async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
-    let (selector, step) = match args.trial.rsplit_once('@') {
+    if args
+        .overrides
+        .iter()
+        .any(|(path, _)| path == "train.epochs")
+    {
+        let failure = Error::invalid("train.epochs is no parameter");
+        return Err(failure.hint("give the length of the fork with bonfire trial fork --epochs N"));
+    }
+    if args.epochs.is_some() {
+        check_fork_length_is_known(&front.link).await?;
+    }
+
+    let start = if args.best {
+        own::check(&front.link.fleet, &args.trial).await?;
+        documents::checkpoint(&front.link.fleet, &args.trial, true)
+            .await?
+            .checkpoint
+    } else {
+        args.trial.clone()
+    };
+    let (selector, step) = match start.rsplit_once('@') {
         Some((trial, step)) => {
             let step = step
                 .parse()
                 .map_err(|_| Error::invalid(format!("{step:?} is not a step")))?;
             (trial, Some(step))
         }
-        None => (args.trial.as_str(), None),
+        None => (start.as_str(), None),
     };
 
     own::check(&front.link.fleet, selector).await?;
@@ -254,7 +281,9 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
         |key: &String| key.starts_with("data.files") && !parent.row.parameters.contains_key(key);
     if spec.file_sources().next().is_some() && parameters.keys().any(is_data) {
         let error = Error::invalid("a fork reads the same data.files as its parent");
-        return Err(error.hint("export the checkpoint, and start a new sweep with the other files"));
+        return Err(error.hint(
+            "export the checkpoint, and continue it on the other files with bonfire run SPEC --from-checkpoint PATH",
+        ));
     }
 
     if parent.checkpoints.is_empty() {
@@ -277,13 +306,27 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
         trial: parent.row.trial.clone(),
         step,
         parameters,
+        epochs: args.epochs,
     };
 
     let name =
         placement::change_with(&front.link, &sweep.sweep, placement, Action::Fork(fork)).await?;
     let document = documents::trial(&front.link.fleet, &name).await?;
+    let from_step = step.or(parent.checkpoints.last().map(|last| last.step));
+    learning_rate::note_last_stage(&front.link, &document, from_step.unwrap_or(0)).await;
     start_workers(front, &sweep).await?;
     follow_to_end(front, document, "is forked").await
+}
+
+/// An older coordinator would ignore the epochs of a fork.
+async fn check_fork_length_is_known(link: &Link) -> Result<(), Error> {
+    let fleet: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
+    if fleet.settings.iter().any(|known| known == CONTINUATION) {
+        return Ok(());
+    }
+    Err(Error::invalid(
+        "the coordinator is an older version of bonfire, and would ignore the epochs of a fork: upgrade it",
+    ))
 }
 
 fn sweep_of(document: &TrialDocument) -> &str {

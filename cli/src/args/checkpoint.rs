@@ -66,8 +66,9 @@ pub struct ExportWeights {
     /// Format for a built-in model; a program's checkpoint is written as it was saved
     #[arg(long, value_enum, default_value_t)]
     pub format: WeightsFormat,
-    /// For a checkpoint of your own program: write a folder that also has the files of the further
-    /// patterns of checkpoint.files
+    /// For a built-in model: write a third file, such as model.checkpoint, with all that `run
+    /// --from-checkpoint` needs. For your own program: write a folder that also has the files of
+    /// the further patterns of checkpoint.files
     #[arg(long)]
     pub all: bool,
 }

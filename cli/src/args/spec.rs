@@ -78,6 +78,10 @@ pub struct WorkArgs {
     /// nothing; the same as --set workdir=here
     #[arg(long)]
     here: bool,
+    /// Continue this checkpoint as one trial: an export with --all of a built-in model, or the file
+    /// or folder that a program has saved
+    #[arg(long, value_name = "PATH")]
+    pub from_checkpoint: Option<PathBuf>,
     /// Instead of a spec: a command that runs once, with the files of the current folder. A single
     /// word that names a spec is that spec
     #[arg(last = true, value_name = "COMMAND")]

@@ -54,7 +54,7 @@ pub enum TrialCommand {
     Resume(ResumeTrial),
     /// Start a new trial from a checkpoint, with changed parameters
     #[command(
-        after_help = "Examples:\n  bonfire trial fork digits-k2f/17 --set optimizer.lr=1e-4\n  bonfire trial fork digits-k2f/17@1200 --set optimizer.lr=1e-4"
+        after_help = "Examples:\n  bonfire trial fork best --epochs 40 --set optimizer.lr=1e-4\n  bonfire trial fork digits-k2f/17@1200 --set optimizer.lr=1e-4"
     )]
     Fork(ForkTrial),
     /// Train a trial again on all rows, for its best number of epochs. The result is a new sweep
@@ -217,8 +217,8 @@ pub struct ResumeTrial {
     /// Total number of epochs to reach; needed for a completed trial
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub epochs: Option<u32>,
-    /// Change resources.workers, resources.gpu, train.device or train.virtual_shards for the whole
-    /// sweep; may be repeated
+    /// Change resources.workers, resources.gpu, train.device, train.virtual_shards or
+    /// checkpoint.keep for the whole sweep; may be repeated
     #[arg(long = "set", value_name = "PATH=VALUE", value_parser = parse_override)]
     pub overrides: Vec<(String, String)>,
     #[command(flatten)]
@@ -229,7 +229,15 @@ pub struct ResumeTrial {
 pub struct ForkTrial {
     /// Trial to start from: SWEEP/NUMBER (latest checkpoint) or SWEEP/NUMBER@STEP
     pub trial: String,
-    /// Change a parameter, or the workers or the device of the whole sweep; may be repeated
+    /// Start from the best checkpoint of the trial instead of the latest one; for a sweep, from
+    /// that of its best trial
+    #[arg(long)]
+    pub best: bool,
+    /// Total number of epochs to reach [default: as many as are planned for the trial]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub epochs: Option<u32>,
+    /// Change a parameter, or the workers, the device or checkpoint.keep of the whole sweep; may be
+    /// repeated
     #[arg(long = "set", value_name = "PATH=VALUE", value_parser = parse_override)]
     pub overrides: Vec<(String, String)>,
     #[command(flatten)]

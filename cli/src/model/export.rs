@@ -11,6 +11,7 @@ use bonfire_domain::model::checkpoint::CheckpointPart;
 use bonfire_domain::view::{CheckpointDocument, SEVERAL_MODELS};
 use bonfire_engine::export::{onnx, pytorch};
 use bonfire_serving::model::origin::{fold_note, value_note};
+use bonfire_serving::model::portable::{self, PortableCheckpoint};
 use bonfire_serving::model::versions::find_registered;
 use bonfire_serving::model::{TrainedModel, checkpoint_data, weights};
 use bonfire_store::AtomicFile;
@@ -30,6 +31,26 @@ enum Weights<'a> {
     InCheckpoint(&'a CheckpointDocument, &'a CheckpointPart),
 }
 
+/// What an export has written beside the file that the user has named.
+pub struct Exported {
+    /// The checkpoint or the registered version.
+    name: String,
+    /// The files of a program have no description.
+    description: Option<PathBuf>,
+    /// The file from which another fleet can continue.
+    portable: Option<PathBuf>,
+}
+
+impl Exported {
+    fn of_program(name: String) -> Exported {
+        Exported {
+            name,
+            description: None,
+            portable: None,
+        }
+    }
+}
+
 /// Exports a model with everything that is needed to use it.
 ///
 /// # Errors
@@ -44,7 +65,11 @@ pub async fn export(global: &Global, args: &ExportWeights) -> Outcome {
         }
     };
     let mut signals = Signals::watch()?;
-    let (name, description) = tokio::select! {
+    let Exported {
+        name,
+        description,
+        portable,
+    } = tokio::select! {
         written = work => written?,
         // Dropping the work deletes its temporary files, which may be large.
         () = signals.next() => return Err(Error::failed("stopped")),
@@ -55,11 +80,18 @@ pub async fn export(global: &Global, args: &ExportWeights) -> Outcome {
     }
     let file = args.file.display().to_string();
     let description = description.map(|description| description.display().to_string());
-    let result = json!({ "checkpoint": name, "file": file, "description": description });
+    let portable = portable.map(|portable| portable.display().to_string());
+    let mut result = json!({ "checkpoint": name, "file": file, "description": description });
+    if let (Some(fields), Some(portable)) = (result.as_object_mut(), &portable) {
+        fields.insert("continuation".to_owned(), json!(portable));
+    }
     print_result(&result, || {
         let description =
             description.map_or_else(String::new, |description| format!(" and {description}"));
-        format!("{name} is written to {file}{description}")
+        let portable = portable.map_or_else(String::new, |portable| {
+            format!("; {portable} also has the optimiser's state, for bonfire run SPEC --from-checkpoint")
+        });
+        format!("{name} is written to {file}{description}{portable}")
     })
 }
 
@@ -80,13 +112,11 @@ async fn registered(link: &Client, args: &ExportWeights) -> Result<Option<Traine
     find_registered(&link.api(), name).await
 }
 
-/// Returns the name of the model, and the path of its description. The files of a program have
-/// none.
 async fn export_registered(
     link: &Client,
     args: &ExportWeights,
     mut trained: TrainedModel,
-) -> Result<(String, Option<PathBuf>), Error> {
+) -> Result<Exported, Error> {
     let version = trained.version.clone().unwrap_or_default();
     let name = format!("{}@{version}", trained.name);
     if trained.is_program() {
@@ -95,7 +125,16 @@ async fn export_registered(
             notices(&[note.to_owned()]);
         }
         checkpoint_data::unpack(&trained.weights, &args.file)?;
-        return Ok((name, None));
+        return Ok(Exported::of_program(name));
+    }
+    if args.all {
+        let text =
+            format!("{name} is a registered model, which has no optimiser's state for --all");
+        let hint = format!(
+            "export its checkpoint {}, or start from its weights with model.from",
+            trained.description.checkpoint
+        );
+        notices(&[format!("{text}: {hint}")]);
     }
     if args.format == WeightsFormat::Pytorch {
         let note = trained.threshold_note();
@@ -107,14 +146,16 @@ async fn export_registered(
     trained.description.version = Some(version);
     let weights = Weights::Whole(trained.weights);
     let description = write_model(link, args, trained.description, weights).await?;
-    Ok((name, Some(description)))
+    Ok(Exported {
+        name,
+        description: Some(description),
+        portable: None,
+    })
 }
 
-/// As [`export_registered`].
-pub async fn export_checkpoint(
-    link: &Client,
-    args: &ExportWeights,
-) -> Result<(String, Option<PathBuf>), Error> {
+/// # Errors
+/// As [`export`].
+pub async fn export_checkpoint(link: &Client, args: &ExportWeights) -> Result<Exported, Error> {
     let document = documents::checkpoint(&link.fleet, &args.of.checkpoint, args.of.best).await?;
     let manifest = checkpoint_data::manifest(link, &document).await?;
     let trial = documents::trial(&link.fleet, &document.trial).await?;
@@ -131,7 +172,7 @@ pub async fn export_checkpoint(
         } else {
             checkpoint_data::export(link, trial, part, file).await?;
         }
-        return Ok((document.checkpoint, None));
+        return Ok(Exported::of_program(document.checkpoint));
     }
 
     let description = weights::describe(link, &document, &manifest, &trial).await?;
@@ -145,8 +186,53 @@ pub async fn export_checkpoint(
         Some(weights) => Weights::Whole(weights.into()),
         None => Weights::InCheckpoint(&document, part),
     };
+
+    // The archive gets its name last, so that a failed export leaves all three files as they were.
+    let path = args.file.with_extension(portable::EXTENSION);
+    let mut archive = None;
+    if args.all {
+        check_archive_path(&path, &args.file)?;
+        let contents = portable::Contents::of(link, &document, &manifest, &trial).await?;
+        let file = archive.insert(AtomicFile::create(&path).map_err(cannot_write(&path))?);
+        contents.write(link, file, &path).await?;
+    }
     let description = write_model(link, args, description, weights).await?;
-    Ok((document.checkpoint, Some(description)))
+    match archive {
+        Some(archive) => archive.finish().map_err(cannot_write(&path))?,
+        None => notices(outdated_archive_note(&path, &document).as_slice()),
+    }
+    Ok(Exported {
+        name: document.checkpoint,
+        description: Some(description),
+        portable: args.all.then_some(path),
+    })
+}
+
+/// # Errors
+/// The archive would replace the weights, or another file of the user.
+fn check_archive_path(path: &Path, weights: &Path) -> Result<(), Error> {
+    let shown = path.display();
+    if path == weights {
+        let text = format!("{shown} is the name for the third file of --all");
+        return Err(Error::invalid(text).hint("name it FILE.safetensors"));
+    }
+    if path.exists() && !PortableCheckpoint::is_one(path) {
+        let text = format!("--all would replace your file {shown}");
+        return Err(Error::failed(text).hint("choose another name for the weights"));
+    }
+    Ok(())
+}
+
+/// A note if an earlier export with `--all` lies beside the new weights.
+fn outdated_archive_note(path: &Path, exported: &CheckpointDocument) -> Option<String> {
+    let earlier = PortableCheckpoint::open(path)
+        .ok()?
+        .contents
+        .checkpoint
+        .name;
+    (earlier != exported.checkpoint).then(|| {
+        format!("{} still has {earlier}, which bonfire run --from-checkpoint would continue; --all replaces that file", path.display())
+    })
 }
 
 /// The warning that a checkpoint has only one of a program's models. The export also works for a

@@ -1,5 +1,6 @@
 //! `hand-over`: the job that does for a step what a user would do between two steps. It imports the
-//! rows of a built-in model, or exports the built-in models that a program gets.
+//! rows of a built-in model and reads the model of `model.from`, or exports the built-in models
+//! that a program gets.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use crate::args::{ExportWeights, NamedCheckpoint, WeightsFormat};
 use crate::model::export::export_checkpoint;
 use crate::output::errors::{Exit, Outcome};
 use crate::output::{REPORTER, note};
+use crate::sweep::warm_start::Source;
 
 /// The job fails after so many failures in a row between which the coordinator has answered.
 const FAILURES_MAX: u32 = 3;
@@ -46,12 +48,14 @@ pub async fn run(step: &str) -> Outcome {
 }
 
 async fn work(client: &Client, row: SweepRow) -> Result<(), Error> {
-    for (input, checkpoint) in row.step.unwrap_or_default().models {
-        let folder = Path::new(&input);
+    let models = row.step.unwrap_or_default().models;
+    let spec = documents::spec(&client.fleet, &row.sweep).await?;
+    for (input, checkpoint) in &models {
+        let folder = Path::new(input);
         std::fs::create_dir_all(folder).map_err(cannot_write(folder))?;
         let args = ExportWeights {
             of: NamedCheckpoint {
-                checkpoint,
+                checkpoint: checkpoint.clone(),
                 best: false,
             },
             file: folder.join("model.safetensors"),
@@ -60,17 +64,33 @@ async fn work(client: &Client, row: SweepRow) -> Result<(), Error> {
         };
         export_checkpoint(client, &args).await?;
     }
-
-    let spec = documents::spec(&client.fleet, &row.sweep).await?;
-    if !spec.awaits_rows() {
+    if !spec.awaits_rows() && !spec.awaits_source() {
         return Ok(());
     }
 
     let inputs = PathBuf::from(std::env::var_os("BONFIRE_INPUTS").unwrap_or_default());
-    let file = SpecFile::of_step(&row.sweep, spec, &inputs);
+    let mut file = SpecFile::of_step(&row.sweep, spec, &inputs);
+    let mut source = None;
+    if file.spec.awaits_source() {
+        let place = file
+            .spec
+            .step
+            .place_of(&file.spec.continuation.from)
+            .unwrap_or_default();
+        let input = place.split('/').next().unwrap_or_default();
+        source = Some(match models.get(input) {
+            Some(checkpoint) => Source::in_fleet(client, &mut file, checkpoint).await?,
+            None => Source::of_file(&mut file, &inputs.join(&place))?,
+        });
+    }
+
     file.check_data()?;
-    let submission = submit::prepare(client, &file, None).await?;
+    let mut submission = submit::prepare(client, &file, None).await?;
+    if let Some(source) = source {
+        source.add_to(client, &file, &mut submission).await?;
+    }
     crate::sweep::validate::show_submission(&submission);
+
     let (before, dataset) = Digest::parse(&row.spec_digest)
         .zip(submission.dataset)
         .ok_or_else(|| Error::invalid("data.dataset names no input"))?;

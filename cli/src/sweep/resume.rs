@@ -1,6 +1,8 @@
 //! `run SPEC --resume`: finds the sweep with the same spec, also if an earlier release has created
 //! it.
 
+mod mismatch;
+
 use std::collections::BTreeMap;
 
 use bonfire_client::dataset::feature;
@@ -17,10 +19,11 @@ use bonfire_domain::view::SweepRow;
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::{Action, Change, ControlSweep};
 
+use self::mismatch::Mismatch;
 use crate::connect::Link;
 use crate::output::{hint, note};
 use crate::sweep::foreground::{Ending, Foreground};
-use crate::sweep::{edit, run, spec, validate};
+use crate::sweep::{edit, learning_rate, run, spec, validate};
 
 /// A sweep with the same spec, except for some limits, the priority, the ranges of parameters and
 /// `search.confirm`.
@@ -54,15 +57,11 @@ impl Match {
 /// # Errors
 /// Exit 3 if there is none, 2 if limits were lowered, or the fleet's refusal.
 pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Error> {
-    let Some(matched) = find(front, file).await? else {
+    let rows = own::sweeps(&front.link.fleet).await?;
+    let mut mismatches = Vec::new();
+    let Some(matched) = search(front, file, &rows, &mut mismatches).await? else {
         file.check_data()?; // a problem in the spec is the more useful error
-        let text = format!(
-            "no sweep in {} was started with the current content of {}",
-            front.link.place(),
-            file.path.display()
-        );
-        let hint = "run it without --resume, or see bonfire sweep list; a sweep that was edited, or that another token has submitted, continues with bonfire sweep resume";
-        return Err(Error::not_found(text).hint_command(hint));
+        return Err(mismatch::error(&front.link, file, &mismatches));
     };
     let row = update(front, file, matched).await?;
     run::continue_sweep(front, &row).await
@@ -113,7 +112,20 @@ pub(super) async fn update(
     edits.extend(matched.steering.edits);
     let changed = change(&front.link, &name, limits, edits).await;
     changed.map_err(|failure| failure.context(&name))?;
+    if limits.epochs.is_some() && matched.spec.trains_network() {
+        note_learning_rate(&front.link, &name).await;
+    }
     documents::find_sweep(&front.link.fleet, &name).await
+}
+
+/// Says what more epochs do to the learning rate, with the sweep's best trial as the example.
+async fn note_learning_rate(link: &Link, sweep: &str) {
+    if let Ok(document) = documents::sweep(&link.fleet, sweep).await
+        && let Some(best) = document.best
+        && let Ok(trial) = documents::trial(&link.fleet, &best.trial).await
+    {
+        learning_rate::note_last_stage(link, &trial, 0).await;
+    }
 }
 
 /// Gives a sweep new limits and edits it: both or neither.
@@ -186,6 +198,16 @@ pub(super) async fn find_among(
     file: &SpecFile,
     rows: &[SweepRow],
 ) -> Result<Option<Match>, Error> {
+    search(front, file, rows, &mut Vec::new()).await
+}
+
+/// Like [`find_among`]. Adds the sweeps with the same name that do not match to `mismatches`.
+async fn search(
+    front: &mut Foreground,
+    file: &SpecFile,
+    rows: &[SweepRow],
+    mismatches: &mut Vec<Mismatch>,
+) -> Result<Option<Match>, Error> {
     let Some(written) = file.written() else {
         return Ok(None);
     };
@@ -193,10 +215,15 @@ pub(super) async fn find_among(
     let mut manifests = BTreeMap::new();
     let is_candidate = |row: &&SweepRow| row.sweep.starts_with(&file.spec.name);
     for row in rows.iter().rev().filter(is_candidate).cloned() {
-        matches.extend(compare(front, file, &written, row, &mut manifests).await?);
+        match compare(front, file, &written, row, &mut manifests).await? {
+            Ok(matched) => matches.push(matched),
+            Err(mismatch) => mismatches.push(mismatch),
+        }
     }
-    if !matches.is_empty() {
-        matches = with_same_data(front, file, matches, &manifests).await?;
+    if let Some(newest) = matches.first() {
+        let mut other_rows = Mismatch::of(&newest.row, &newest.spec);
+        matches = with_same_data(front, file, matches, &manifests, &mut other_rows.rows).await?;
+        mismatches.insert(0, other_rows);
     }
     Ok(matches.into_iter().min_by_key(distance))
 }
@@ -206,20 +233,30 @@ fn distance(to: &Match) -> (bool, bool, bool) {
     (to.edits.is_some(), has_limits, to.steering.differs)
 }
 
-/// Compares the spec of a sweep with the file; `None` if it cannot continue with it. Adds the
-/// manifest of its dataset to `manifests`.
+/// Compares the spec of a sweep with the file. The inner error says why the sweep cannot continue
+/// with the file. Adds the manifest of its dataset to `manifests`.
 async fn compare(
     front: &Foreground,
     file: &SpecFile,
     written: &SpecText,
     row: SweepRow,
     manifests: &mut BTreeMap<Digest, DatasetManifest>,
-) -> Result<Option<Match>, Error> {
+) -> Result<Result<Match, Mismatch>, Error> {
     let fleet = &front.link.fleet;
     let text = documents::spec_text(fleet, &row.sweep).await?;
     let Ok(spec) = Spec::from_canonical(&text) else {
-        return Ok(None); // it was written by a later release
+        return Ok(Err(Mismatch::of(&row, &file.spec))); // it was written by a later release
     };
+    let mut mismatch = Mismatch::of(&row, &spec);
+    if spec.continuation.checkpoint.is_some() {
+        return Ok(Err(mismatch)); // no file describes such a sweep
+    }
+
+    // The comparison below finds a layout that differs.
+    let mut file_spec = file.spec.clone();
+    if file_spec.is_warm_start() && !spec.awaits_source() {
+        file_spec.take_layout(&spec).ok();
+    }
 
     let stored_dataset = spec
         .data
@@ -228,13 +265,13 @@ async fn compare(
         .and_then(|d| d.dataset.rsplit_once('@'));
     let names = file.training_dataset_names(row.owner.as_deref());
     let (mut wanted, dataset) = match stored_dataset {
-        None if names.is_empty() => (file.spec.clone(), None),
+        None if names.is_empty() => (file_spec, None),
         Some((stored, version))
             if file.spec.awaits_rows() || names.iter().any(|name| name == stored) =>
         {
             let manifest = documents::version_manifest(fleet, stored, Some(version)).await?;
             // The version of trees decides which columns are left out.
-            let mut written = file.spec.clone();
+            let mut written = file_spec;
             if spec.model.is_trees() && !spec.has_own_grower() {
                 written.train.trees_version.get_or_insert(1);
             }
@@ -274,7 +311,10 @@ async fn compare(
             manifests.insert(version, manifest);
             (wanted, Some(version))
         }
-        _ => return Ok(None),
+        _ => {
+            mismatch.rows = Some(DATASET);
+            return Ok(Err(mismatch));
+        }
     };
 
     let steering = steering::take(&mut wanted, &spec, written);
@@ -288,7 +328,11 @@ async fn compare(
             .map(|(limits, edits)| (limits, Some(edits))),
     };
 
-    Ok(found.map(|(limits, edits)| Match {
+    let Some((limits, edits)) = found else {
+        mismatch.settings = written.differences(&spec, &wanted);
+        return Ok(Err(mismatch));
+    };
+    Ok(Ok(Match {
         row,
         spec,
         dataset,
@@ -323,11 +367,14 @@ async fn source_of(
 /// The sweeps whose rows were read from the same files. If there are none, those with the same
 /// rows. The files are compared first, because this release may read them differently than an
 /// earlier one. Validation rows must come from the same files.
+///
+/// - `differing`: gets the key of the rows because of which no sweep is left.
 async fn with_same_data(
     front: &mut Foreground,
     file: &SpecFile,
     mut matches: Vec<Match>,
     manifests: &BTreeMap<Digest, DatasetManifest>,
+    differing: &mut Option<&'static str>,
 ) -> Result<Vec<Match>, Error> {
     let files = bonfire_sources::data_files::upload(&front.link, file).await?;
     matches.retain(|matched| {
@@ -337,6 +384,10 @@ async fn with_same_data(
             .iter()
             .all(|one| one.data_files == files)
     });
+    if matches.is_empty() {
+        *differing = Some("data.files");
+        return Ok(matches);
+    }
 
     let fleet = &front.link.fleet;
     if let Some((source, _)) = source_of(fleet, file, VALID, &file.valid).await? {
@@ -356,7 +407,12 @@ async fn with_same_data(
         }
         matches = same;
     }
+    if matches.is_empty() {
+        *differing = Some(VALID);
+        return Ok(matches);
+    }
 
+    *differing = Some(DATASET);
     let Some((source, version)) = source_of(fleet, file, DATASET, &file.source).await? else {
         return Ok(matches);
     };
@@ -371,7 +427,15 @@ async fn with_same_data(
 
     file.check_data()?;
     let link = &front.link;
-    let submission = spec::prepare(link, file).await?;
+    let submission = match matches.first() {
+        // Only the version of the rows matters here, and `model.from` may name nothing any more.
+        Some(matched) if file.spec.is_warm_start() => {
+            let mut file = file.clone();
+            file.spec.take_layout(&matched.spec).ok();
+            submit::prepare(link, &file, None).await?
+        }
+        _ => spec::prepare(link, file).await?,
+    };
     let is_same = |matched: &Match| matched.dataset == submission.dataset;
     Ok(matches.into_iter().filter(is_same).collect())
 }

@@ -245,8 +245,11 @@ fn resume_command(args: &Run, front: &Foreground, document: &SweepDocument) -> S
     let flags = front.link.flags();
     // The workers of a remote fleet continue the sweep without this command, so the spec is not
     // needed. After an edit the spec no longer matches the sweep, and one from standard input is
-    // gone.
-    let is_needed = !front.link.is_remote() && !document.was_edited() && document.step.is_none();
+    // gone. Nor does the spec describe a sweep that continues an imported checkpoint.
+    let is_needed = !front.link.is_remote()
+        && !document.was_edited()
+        && document.step.is_none()
+        && args.work.from_checkpoint.is_none();
     let Some(spec) = args
         .work
         .spec()

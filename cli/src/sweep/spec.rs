@@ -8,6 +8,8 @@ use bonfire_domain::spec::{Problem, SEED, nearest, parameter_names, prefix_of_al
 use bonfire_launch::parameter_file::ParameterFile;
 use bonfire_sources::{data_files, pretrained};
 
+use super::from_checkpoint;
+use super::warm_start::Source;
 use crate::args::{SpecArgs, WorkArgs};
 use crate::connect::Link;
 use crate::output::warn_at;
@@ -44,6 +46,16 @@ pub fn read_work(args: &WorkArgs) -> Result<Vec<SpecFile>, Error> {
             ));
         }
         file.spec.step.after.extend_from_slice(&args.after);
+    }
+
+    match (&args.from_checkpoint, &mut files[..]) {
+        (Some(path), [file]) => from_checkpoint::apply(file, path)?,
+        (Some(_), _) => {
+            return Err(Error::invalid(
+                "--from-checkpoint is for one spec, and not for a pipeline",
+            ));
+        }
+        (None, _) => {}
     }
     Ok(files)
 }
@@ -130,14 +142,25 @@ pub fn check_parameter_file(file: &SpecFile) -> Result<(), Error> {
     }
 }
 
-/// Uploads the networks, the program and the data of a spec, and completes it.
+/// Uploads the networks, the program and the data of a spec, and what its trials start from.
+/// Completes the spec.
 ///
 /// # Errors
 /// As [`pretrained::upload`] and [`submit::prepare`].
 pub async fn prepare(link: &Link, file: &SpecFile) -> Result<Submission, Error> {
     check_parameter_file(file)?;
     submit::check_names(link, file).await?;
-    let file = pretrained::upload(link, file).await?;
+
+    // An imported checkpoint brings its own source and networks.
+    let mut file = file.clone();
+    let mut source = None;
+    if file.checkpoint.is_none() {
+        if file.spec.is_warm_start() && !file.spec.awaits_source() {
+            source = Some(Source::find(link, &mut file).await?);
+        }
+        file = pretrained::upload(link, &file).await?;
+    }
+
     let own_class = link
         .local()
         .map(|_| bonfire_engine::numerics_class as fn() -> String);
@@ -152,6 +175,14 @@ pub async fn prepare(link: &Link, file: &SpecFile) -> Result<Submission, Error> 
             let manifest = bonfire_client::documents::manifest(&link.fleet, version).await?;
             program.reads_in_place |= manifest.tree.is_some_and(|tree| tree.place.is_some());
         }
+    }
+
+    if let Some(source) = source {
+        source.add_to(link, &file, &mut submission).await?;
+    }
+    if let Some(path) = &file.checkpoint {
+        from_checkpoint::add_to(link, path, &mut submission).await?;
+        submit::check_settings(&link.fleet, &submission.spec).await?;
     }
     Ok(submission)
 }

@@ -11,6 +11,7 @@ use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::validate::Rows;
 use bonfire_sources::pretrained;
 
+use super::warm_start::{self, Source};
 use crate::args::Global;
 use crate::connect::{IfMissing, Link};
 use crate::output::{REPORTER, note, notices, warn};
@@ -30,7 +31,9 @@ pub struct DatasetSummary {
 /// # Errors
 /// All problems.
 pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<DatasetSummary>, Error> {
-    let found = pretrained::find(file, REPORTER).await?;
+    let mut file = file.clone();
+    let source = find_source(global, &mut file).await?;
+    let found = pretrained::find(&file, REPORTER).await?;
     let file = &found.file;
     for source in file.spec.file_sources() {
         if data_files::is_registered(source, file.folder())
@@ -84,7 +87,29 @@ pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<Datas
             }
         }
     };
+
+    // The features of `data.join` are not among the columns yet.
+    if let Some(source) = source.filter(|_| file.join_settings().is_none()) {
+        source.check_columns(file, &summary.columns)?;
+    }
     Ok(Some(summary))
+}
+
+/// The model of `model.from`, if the spec has one that can be read now.
+async fn find_source(global: &Global, file: &mut SpecFile) -> Result<Option<Source>, Error> {
+    if !file.spec.is_warm_start() || file.spec.awaits_source() {
+        return Ok(None);
+    }
+    if let Some(path) = warm_start::file_of(file) {
+        return Source::of_file(file, &path).map(Some);
+    }
+    match Link::open(global, IfMissing::Fail).await {
+        Ok(link) => Source::find(&link, file).await.map(Some),
+        Err(failure) => {
+            note(&format!("model.from was not checked: {}", failure.text));
+            Ok(None)
+        }
+    }
 }
 
 /// Admits a spec as a submission would, but for any workers.

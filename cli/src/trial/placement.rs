@@ -1,8 +1,8 @@
-//! `--set` of `trial resume` and `trial fork` for the workers and the device. These belong to the
-//! sweep, so it is edited.
+//! `--set` of `trial resume` and `trial fork` for the workers, the device and `checkpoint.keep`.
+//! These belong to the sweep, so it is edited.
 
 use bonfire_client::{Error, text};
-use bonfire_domain::spec::is_placement_key;
+use bonfire_domain::spec::{is_placement_key, is_retention_key};
 use bonfire_proto::wire::{Action, Change};
 
 use crate::connect::Link;
@@ -14,7 +14,9 @@ type Overrides = Vec<(String, String)>;
 
 /// The overrides that edit the sweep, and the others.
 pub fn split(overrides: &[(String, String)]) -> (Overrides, Overrides) {
-    let is_edit = |path: &str| is_placement_key(path) || path == "train.virtual_shards";
+    let is_edit = |path: &str| {
+        is_placement_key(path) || is_retention_key(path) || path == "train.virtual_shards"
+    };
     overrides
         .iter()
         .cloned()

@@ -74,6 +74,7 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
                 parent: parent.number,
                 step: has_step.then_some(step),
                 parameters: fork.parameters,
+                epochs: fork.epochs,
             };
             (parent.sweep, [edit, Some(fork)])
         }

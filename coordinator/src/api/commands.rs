@@ -12,7 +12,7 @@ use bonfire_domain::cluster::check_artifact_name;
 use bonfire_domain::dataset::{BlobRef, DatasetManifest};
 use bonfire_domain::messages::command::Command;
 use bonfire_domain::messages::effect::{Effect, Refusal};
-use bonfire_domain::spec::{Problem, Spec};
+use bonfire_domain::spec::{MODEL_FROM, Problem, Spec};
 use bonfire_domain::view::selector::SelectError;
 use bonfire_domain::{Cluster, Digest, TrialId};
 use bonfire_proto::wire::{AddArtifact, AddDataset, DeleteCheckpoint, Submit};
@@ -100,6 +100,14 @@ pub(crate) async fn check_completed(
     if spec.data.is_some() && request.dataset.is_none() && !spec.awaits_rows() {
         let problem = Problem::at_path("data.dataset", "the request names no version of it");
         return Err(CommandError::Problems(vec![problem]));
+    }
+
+    if spec.is_warm_start() && spec.continuation.source.is_none() && !spec.awaits_source() {
+        let message =
+            "the request has no files of that model: submit this spec with bonfire sweep submit";
+        return Err(CommandError::Problems(vec![Problem::at_path(
+            MODEL_FROM, message,
+        )]));
     }
 
     let admitted = admit(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bonfire_domain::messages::command::{Command, NewStep};
 use bonfire_domain::messages::effect::Refusal;
-use bonfire_domain::spec::{INPUTS, Problem, Spec, check};
+use bonfire_domain::spec::{INPUTS, MODEL_FROM, Problem, Spec, check};
 use bonfire_domain::view::selector::{self, Requester};
 use bonfire_proto::wire::Submit;
 use serde_json::json;
@@ -119,19 +119,25 @@ async fn new_step(
         return Err(problem("data.dataset", "names no input"));
     }
 
+    if spec.awaits_source() && spec.step.predecessors().is_empty() {
+        return Err(problem(MODEL_FROM, "names no input"));
+    }
+
     let mut full_names = BTreeMap::new();
     let mut ancestors = BTreeSet::new();
-    let mut needs_hand_over = spec.awaits_rows();
+    let mut model_inputs = BTreeSet::new();
     for (key, reference) in spec.step.predecessors() {
         let predecessor = match earlier_steps.get(reference) {
             Some(step) => step.clone(),
             None => existing_predecessor(context, &key, reference.to_owned()).await?,
         };
-        if key.starts_with(INPUTS) {
-            if let Some(why) = predecessor.spec.why_no_input_for(&spec) {
+        if let Some(input) = key.strip_prefix(INPUTS) {
+            if let Some(why) = predecessor.spec.why_no_input_for(&spec, &key) {
                 return Err(problem(&key, format!("{reference} {why}")));
             }
-            needs_hand_over |= predecessor.spec.task.is_some();
+            if predecessor.spec.task.is_some() {
+                model_inputs.insert(input.to_owned());
+            }
         }
         ancestors.extend(predecessor.ancestors);
         ancestors.insert(predecessor.name.clone());
@@ -162,6 +168,7 @@ async fn new_step(
     }
 
     spec.step.rename(&full_names);
+    let needs_hand_over = spec.awaits_rows() || spec.awaits_source() || !model_inputs.is_empty();
     let step = NewStep {
         request: request.request_id,
         name: name.clone(),
@@ -176,7 +183,7 @@ async fn new_step(
         dataset: request.dataset,
         origin: request.origin.clone(),
         hand_over: needs_hand_over
-            .then(|| hand_over_spec(context, &name, &spec))
+            .then(|| hand_over_spec(context, &name, &spec, &model_inputs))
             .transpose()?,
     };
 
@@ -218,7 +225,14 @@ async fn existing_predecessor(
     }
 }
 
-fn hand_over_spec(context: &Context, name: &str, step: &Spec) -> Result<String, CommandError> {
+/// - `model_inputs`: the inputs that are built-in models. The job reads those from their
+///   checkpoints, and needs no files of them.
+fn hand_over_spec(
+    context: &Context,
+    name: &str,
+    step: &Spec,
+    model_inputs: &BTreeSet<String>,
+) -> Result<String, CommandError> {
     let text = json!({
         "kind": "sweep",
         "version": 1,
@@ -231,8 +245,11 @@ fn hand_over_spec(context: &Context, name: &str, step: &Spec) -> Result<String, 
 
     spec.step.hands_over = true;
     spec.step.inputs_of = Some(name.to_owned());
-    if step.awaits_rows() {
+    if step.awaits_rows() || step.awaits_source() {
         spec.step.inputs.clone_from(&step.step.inputs);
+        spec.step
+            .inputs
+            .retain(|input, _| !model_inputs.contains(input));
     }
 
     spec.resources.labels.clone_from(&step.resources.labels);

@@ -22,6 +22,7 @@ mod row;
 mod sample;
 pub mod selector;
 mod space;
+mod stages;
 mod status;
 mod steps;
 mod suggestions;
@@ -69,6 +70,7 @@ pub use row::{TrialRow, trial_row};
 use row::{finite, trial_rows};
 pub use sample::keep_sample;
 pub use space::SpaceDocument;
+pub use stages::StageDocument;
 pub use status::{SweepStatus, TrialStatus};
 pub use steps::{RelatedSweep, StepDocument, steps};
 pub use suggestions::{

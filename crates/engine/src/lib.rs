@@ -53,3 +53,4 @@ pub use train::trainer::{
     AnyTrainer, BinnedRows, FusedPass, GradientTrainer, RoundTrainer, Saved, SavedPart,
     ShardGradient, Sink, Snapshot, StepReport, Trainer, TrainerConfig,
 };
+pub use train::warm_start::take_over;

@@ -19,8 +19,7 @@ use burn::nn::{Dropout, DropoutConfig, Linear, LinearConfig};
 use burn::tensor::{Device, FloatDType, Tensor};
 
 use self::published::PublishedFile;
-pub(crate) use self::published::head_of;
-pub use self::published::{export, merge_shards, random_weights, tokenizer_of};
+pub use self::published::{export, head_of, merge_shards, random_weights, tokenizer_of};
 use self::resnet::Resnet;
 use self::text::TextEncoder;
 use self::vision::ImageEncoder;

@@ -13,3 +13,4 @@ pub mod step;
 #[cfg(feature = "torch")]
 mod torch;
 pub(crate) mod trainer;
+pub(crate) mod warm_start;

@@ -4,6 +4,7 @@ pub mod checkpoint_data;
 pub mod dependencies;
 pub mod networks;
 pub mod origin;
+pub mod portable;
 pub mod rollout;
 pub mod threshold;
 pub mod trained;

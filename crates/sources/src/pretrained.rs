@@ -45,7 +45,10 @@ pub async fn find(file: &SpecFile, reporter: Reporter) -> Result<WithNetwork, Er
         }
         _ => failure,
     };
-    if let ModelSpec::Pretrained(model) = &mut found.spec.model {
+    // A warm start takes the network of its source.
+    if let ModelSpec::Pretrained(model) = &mut found.spec.model
+        && !file.spec.is_warm_start()
+    {
         files = read(model, file.folder(), precision, reporter)
             .await
             .map_err(|failure| at("model.name", failure))?;

@@ -4,6 +4,7 @@ mod calendar;
 mod digit_dates;
 mod embedded;
 mod encoding;
+mod layout;
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ pub use calendar::{CALENDAR_DAYS, Date, DateInput, DatePart};
 pub use digit_dates::{DIGIT_YEARS, days_of_digits, digits_of_days};
 pub use embedded::Embedded;
 pub use encoding::{Encoding, UNKNOWN_CATEGORY, standardised};
+pub use layout::ModelLayout;
 
 /// Rows in a block, the unit for addressing, shuffling and preparing.
 pub const BLOCK_ROWS: u64 = 4_096;
@@ -230,6 +232,9 @@ pub struct Preparation {
     /// inputs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub indexes_categories: bool,
+    /// For a warm start: the [`ModelLayout`] whose scaling, categories and classes stay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<BlobRef>,
 }
 
 impl Preparation {
@@ -272,6 +277,11 @@ impl Preparation {
                 && !spec.model.is_trees()
                 && data.image.is_none()
                 && data.text.is_none(),
+            source: spec
+                .continuation
+                .source
+                .as_ref()
+                .map(|source| source.layout),
         })
     }
 
@@ -309,6 +319,7 @@ impl Preparation {
             features: Vec::new(),
             drop: Vec::new(),
             missing: Missing::Fill,
+            source: None,
             ..head.clone()
         };
 

@@ -56,6 +56,8 @@ pub struct Fork {
     pub step: Option<u64>,
     /// Parameters that differ from those of `trial`.
     pub parameters: Assignment,
+    /// The epochs of the fork's whole training; `None` for as many as are planned for `trial`.
+    pub epochs: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -251,6 +253,7 @@ impl From<Fork> for pb::ForkRequest {
             trial: fork.trial,
             step: fork.step,
             parameters: assignment_map(fork.parameters),
+            epochs: fork.epochs,
         }
     }
 }
@@ -263,6 +266,7 @@ impl TryFrom<pb::ForkRequest> for Fork {
             trial: non_empty_text("trial", m.trial, SELECTOR_BYTES_MAX)?,
             step: m.step,
             parameters: assignment("parameters", m.parameters)?,
+            epochs: m.epochs,
         })
     }
 }

@@ -85,6 +85,7 @@ impl From<StartOrder> for pb::Start {
             } as i32,
             changed_parameters: order.changed_parameters,
             lacks_value: order.lacks_value,
+            until_step: order.until_step,
         }
     }
 }
@@ -122,6 +123,7 @@ impl TryFrom<pb::Start> for StartOrder {
             first_epoch,
             changed_parameters: m.changed_parameters,
             lacks_value: m.lacks_value,
+            until_step: m.until_step,
         })
     }
 }

@@ -56,6 +56,8 @@ pub struct Trial {
 #[serde(default)]
 struct TrialPlan {
     epochs: Option<usize>,
+    /// Without `epochs`: the epoch up to which a user has continued the trial.
+    until_epoch: Option<usize>,
     /// Whether `epochs` counts steps.
     by_steps: bool,
     virtual_shards: Option<NonZeroUsize>,
@@ -133,7 +135,7 @@ impl Trial {
             workers,
             virtual_shards: virtual_shards.map_or(workers, NonZeroUsize::get),
             seed: number_from_env("BONFIRE_SEED")?.unwrap_or(plan.seed()),
-            epochs: plan.epochs.filter(|_| !plan.by_steps),
+            epochs: plan.epochs.or(plan.until_epoch).filter(|_| !plan.by_steps),
             resume,
             label: plan.trial,
             is_in_place: plan.in_place,
@@ -208,7 +210,7 @@ impl Trial {
         self.seed
     }
 
-    /// The epochs of a whole training, if the spec plans them.
+    /// The epochs of a whole training, if the spec plans them or a user has given `--epochs`.
     ///
     /// ```no_run
     /// # let trial = bonfire_trial::Trial::current()?;

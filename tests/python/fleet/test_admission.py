@@ -260,7 +260,7 @@ def test_a_refused_fork_leaves_its_sweep_as_it_was(running, tmp_path):
     early = get(running, f"trials/{name}/0")["checkpoints"][0]["checkpoint"]
     for arguments, code, part in [
         ([f"{name}/0"], 2, "nothing left to train"),
-        ([early, "--set=train.seed=5"], 2, "train.seed cannot change"),
+        ([early, "--set=data.batch=5"], 2, "data.batch cannot change"),
         ([early, "--set=optimizer.lr=-1"], 2, "optimizer.lr"),
         ([f"{name}/0@999"], 3, "999"),
     ]:

@@ -61,8 +61,9 @@ def test_the_loss_of_a_validation_does_not_depend_on_the_batch_size(variants, tm
     assert loss(13) == pytest.approx(loss(14))  # of 14 rows
 
 
-def test_a_trial_without_planned_epochs_can_be_trained_longer(fleet, variants, tmp_path):
-    trial = fleet.submit([variants], SMALL | {"epochs": 1}, train={"virtual_shards": 1})
+@pytest.mark.parametrize("settings", [{"train": {"virtual_shards": 1}}, {}])
+def test_a_trial_without_planned_epochs_can_be_trained_longer(fleet, variants, tmp_path, settings):
+    trial = fleet.submit([variants], SMALL | {"epochs": 1}, **settings)
     fleet.complete(trial)
     fleet.run("trial", "resume", trial, "--epochs", "2")
     assert fleet.ended(trial)["epochs"] == 2

@@ -102,6 +102,13 @@ def test_a_script_is_tuned_here_and_on_a_fleet_that_loses_a_worker(with_pytorch,
     assert reader.path("best.pt").stat().st_size > 1000
 
 
+def test_a_model_is_trained_longer_forked_moved_and_started_on_new_rows(reader):
+    shutil.copy(ROOT / "configs/data/digits.csv", reader.path())
+    reader.open("docs/guides/resume.md")
+    reader.follow()
+    assert "mlp" in document(reader, "trial show last")["provenance"]["source"]["started from"]
+
+
 def test_the_readme_tunes_a_function(reader):
     reader.open("README.md")
     reader.steps = reader.steps[-2:]

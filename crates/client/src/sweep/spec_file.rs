@@ -36,6 +36,8 @@ pub struct SpecFile {
     /// Whether its files may have old rows. They are then only compared with those of sweeps, and
     /// not imported.
     pub is_outdated: bool,
+    /// The path of `--from-checkpoint`.
+    pub checkpoint: Option<PathBuf>,
     text: Vec<u8>,
     /// Settings of `--set`.
     overrides: Vec<(String, String)>,
@@ -104,12 +106,14 @@ impl SpecFile {
             environment,
             is_applied: false,
             is_outdated: false,
+            checkpoint: None,
             text,
             overrides: overrides.to_vec(),
         })
     }
 
-    /// The stored spec of the step `sweep`, whose rows are in this folder of inputs.
+    /// The stored spec of the step `sweep`. Its rows are in this folder of inputs, or already in
+    /// the fleet.
     pub fn of_step(sweep: &str, spec: Spec, inputs: &Path) -> SpecFile {
         let rows = |index: usize| {
             let place = spec
@@ -117,17 +121,27 @@ impl SpecFile {
                 .rows
                 .get(index)
                 .and_then(|path| spec.step.place_of(path));
-            place.map_or(SpecRows::None, |place| SpecRows::Files(inputs.join(place)))
+            place.map(|place| SpecRows::Files(inputs.join(place)))
         };
+        let stored = |dataset: Option<&String>| match dataset.and_then(|text| text.rsplit_once('@'))
+        {
+            Some((name, version)) => SpecRows::Registered {
+                name: name.to_owned(),
+                version: Some(version.to_owned()),
+            },
+            None => SpecRows::None,
+        };
+        let data = spec.data.as_ref();
         SpecFile {
             path: sweep.into(),
-            source: rows(0),
-            valid: rows(1),
+            source: rows(0).unwrap_or_else(|| stored(data.map(|data| &data.dataset))),
+            valid: rows(1).unwrap_or_else(|| stored(data.and_then(|data| data.valid.as_ref()))),
             text: spec.resolved_yaml().into_bytes(),
             spec,
             environment: None,
             is_applied: false,
             is_outdated: false,
+            checkpoint: None,
             overrides: Vec::new(),
         }
     }
@@ -144,6 +158,10 @@ impl SpecFile {
         };
         let peeked = bonfire_data::peek(source, &self.import_options())
             .map_err(|e| self.data_failure(DATASET, e))?;
+        // The source of a warm start says which kind of input the model reads.
+        if self.spec.awaits_layout() {
+            return Ok(None);
+        }
         self.check_columns(&peeked.columns, rows_of(&peeked))?;
         self.check_valid_data(&peeked.columns, peeked.rows)?;
         Ok(Some(peeked))
@@ -217,6 +235,15 @@ impl SpecFile {
             }
             SpecRows::Registered { name, .. } => Some(name.clone()),
         }
+    }
+
+    /// Whether `--set` gives a setting, or a group that contains the setting.
+    pub fn is_overridden(&self, path: &str) -> bool {
+        let contains = |key: &str| {
+            let rest = path.strip_prefix(key);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+        };
+        self.overrides.iter().any(|(key, _)| contains(key))
     }
 
     /// Which settings are written in the spec, and which are defaults.

@@ -1,6 +1,7 @@
-//! Settings that only decide when trials run, so that a sweep can continue with other ones.
+//! Settings that only decide when trials run and which checkpoints they keep, so that a sweep can
+//! continue with other ones.
 
-use bonfire_domain::spec::{Spec, SpecText};
+use bonfire_domain::spec::{CheckpointSpec, Spec, SpecText};
 
 /// How a spec differs from a sweep in these settings.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -21,7 +22,14 @@ pub fn take(wanted: &mut Spec, stored: &Spec, written: &SpecText) -> Steering {
         let resources = &spec.resources;
         let preemptible = resources.preemptible.map(|is| is.to_string());
         let parallel = parallel(spec).map(|count| count.to_string());
+        let checkpoint = &spec.checkpoint;
+        let every = checkpoint.keep_every.map(|count| count.to_string());
+        let trials = checkpoint.keep_trials.map(|count| count.to_string());
         [
+            ("checkpoint.keep.last", checkpoint.keep_last.to_string()),
+            ("checkpoint.keep.best", checkpoint.keep_best.to_string()),
+            ("checkpoint.keep.every", every.unwrap_or("none".into())),
+            ("checkpoint.keep.trials", trials.unwrap_or("all".into())),
             ("resources.priority", resources.priority.to_string()),
             ("resources.preempt", resources.preempt.to_string()),
             (
@@ -38,6 +46,10 @@ pub fn take(wanted: &mut Spec, stored: &Spec, written: &SpecText) -> Steering {
             steering.edits.push((path.to_owned(), new));
         }
     }
+    wanted.checkpoint = CheckpointSpec {
+        every: wanted.checkpoint.every,
+        ..stored.checkpoint
+    };
     wanted.resources.priority = stored.resources.priority;
     wanted.resources.preempt = stored.resources.preempt;
     wanted.resources.preemptible = stored.resources.preemptible;

@@ -236,7 +236,10 @@ pub fn admit_file(
 }
 
 /// Refuses a spec of which the coordinator would ignore a part.
-async fn check_settings(fleet: &Fleet, spec: &Spec) -> Result<(), Error> {
+///
+/// # Errors
+/// The first setting that the coordinator does not know.
+pub async fn check_settings(fleet: &Fleet, spec: &Spec) -> Result<(), Error> {
     if !settings::needs_check(spec) {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! Hashes of the training and validation rows of a dataset version, to find copies. They are only
+//! Hashes of the rows in each part of a dataset version, to find copies. They are only
 //! comparable within one process.
 
 use std::hash::{BuildHasher, Hash, Hasher};
@@ -19,6 +19,7 @@ use crate::error::DataError;
 pub struct Fingerprints {
     pub training: Vec<u64>,
     pub validation: Vec<u64>,
+    pub test: Vec<u64>,
 }
 
 /// Divides the rows as [`super::prepare`] does, and hashes the image or the text of each, or else
@@ -52,6 +53,7 @@ pub fn fingerprints(
         return Ok(Fingerprints {
             training: lines(dataset)?,
             validation: valid.map(lines).transpose()?.unwrap_or_default(),
+            test: Vec::new(),
         });
     }
 
@@ -60,6 +62,8 @@ pub fn fingerprints(
     let mut found = Fingerprints::default();
     let mut add = |job: &PrepareRequest<'_>, selection: &Selection, mut splitter: Splitter| {
         let mut hashed = selection.features.clone();
+        // Another dataset may have the same columns in another order.
+        hashed.sort_by_key(|position| &job.dataset.columns[selection.columns[*position]].name);
         hashed.extend(matches!(input, InputColumns::Table(_)).then_some(selection.label));
         scan(job, selection, 0, &mut |_| true, |first, values, rows| {
             for row in 0..rows {
@@ -71,7 +75,8 @@ pub fn fingerprints(
                 match splitter.next(class, selection.split.map(|at| &values[at]), row) {
                     RowPart::Train => found.training.push(hash),
                     RowPart::Valid => found.validation.push(hash),
-                    RowPart::Test | RowPart::Unused => {}
+                    RowPart::Test => found.test.push(hash),
+                    RowPart::Unused => {}
                 }
             }
             Ok(())

@@ -1,6 +1,8 @@
 //! Preparation for classification and regression: each usable row becomes one prepared row.
 
-use bonfire_spec::dataset::{DatasetManifest, Encoding, InputShape, OutputShape, PreparedManifest};
+use bonfire_spec::dataset::{
+    DatasetManifest, Encoding, InputShape, ModelLayout, OutputShape, PreparedManifest,
+};
 use bonfire_spec::meaning::{Accepted, beginning};
 use bonfire_spec::spec::{Missing, SplitBy, Task};
 
@@ -102,10 +104,15 @@ pub(super) fn prepare(
             InputColumns::Image { shape, .. } => Some(InputShape::Image(shape)),
             InputColumns::Text { context, .. } => Some(InputShape::Bytes { context }),
         });
-    let encodings = match fixed {
+    let mut encodings = match fixed {
         Some(encoding) => vec![encoding],
         None => statistics.fit.finish(&dataset.columns, preparation)?,
     };
+    let source = read_source(job)?;
+    if let Some(source) = &source {
+        encodings = source.extend_encodings(encodings).map_err(of_source)?;
+    }
+
     let network = preparation
         .network
         .as_ref()
@@ -138,13 +145,17 @@ pub(super) fn prepare(
             OutputShape::Value { mean, std }
         }
     };
+    let (output, class_numbers) = match &source {
+        Some(source) => source.extend_output(&output),
+        None => (output, Vec::new()),
+    };
 
     let input = input
         .filter(|_| computed.is_none())
         .unwrap_or(InputShape::Features(encoder.width));
     let has_weights = preparation.weight.is_some();
     let mean_weight = has_weights.then(|| statistics.weights / statistics.rows[0] as f64);
-    let mut writer = Writer::new(encoder, &label, &output, mean_weight)?;
+    let mut writer = Writer::new(encoder, &label, class_numbers, &output, mean_weight)?;
     writer.write(job, &selection, splitter, out, progress)?;
     if let Some((job, selection)) = &valid {
         writer.start_new_rows();
@@ -168,6 +179,20 @@ pub(super) fn prepare(
         encodings,
         checksums,
     })
+}
+
+/// The layout of the model from which a warm start takes its weights.
+fn read_source(job: &PrepareRequest<'_>) -> Result<Option<ModelLayout>, DataError> {
+    let Some(blob) = job.preparation.source else {
+        return Ok(None);
+    };
+    let path = (job.blob)(&blob.digest);
+    let json = std::fs::read(&path).map_err(|e| DataError::read(&path, e))?;
+    serde_json::from_slice(&json).map_err(of_source)
+}
+
+fn of_source(problem: impl std::fmt::Display) -> DataError {
+    DataError::request(format!("model.from: {problem}"))
 }
 
 /// The label and the input among the columns of the dataset, and all columns that are read.

@@ -69,6 +69,7 @@ impl TestDataset {
             keeps_missing: false,
             for_trees: false,
             indexes_categories: false,
+            source: None,
             dates: Vec::new(),
             has_dates_version_2: false,
             weight: None,

@@ -18,6 +18,8 @@ use crate::prepared::{TARGET_BYTES, WEIGHT_BYTES};
 pub(super) struct Writer<'a> {
     encoder: Encoder,
     label: &'a Label,
+    /// The output of the model for each class of `label`. Empty if the numbers are the same.
+    class_numbers: Vec<usize>,
     /// Mean and standard deviation of the target; 0 and 1 for classes.
     mean: f64,
     std: f64,
@@ -34,6 +36,7 @@ impl<'a> Writer<'a> {
     pub fn new(
         encoder: Encoder,
         label: &'a Label,
+        class_numbers: Vec<usize>,
         output: &OutputShape,
         mean_weight: Option<f64>,
     ) -> Result<Writer<'a>, DataError> {
@@ -48,6 +51,7 @@ impl<'a> Writer<'a> {
         Ok(Writer {
             encoder,
             label,
+            class_numbers,
             mean,
             std,
             mean_weight,
@@ -170,7 +174,7 @@ impl<'a> Writer<'a> {
                 let value = truth(&values.text(row)).ok_or("is not a number")?;
                 standardised(value.into(), self.mean, self.std)?.to_le_bytes()
             }
-            _ => (class as u32).to_le_bytes(),
+            _ => (*self.class_numbers.get(class).unwrap_or(&class) as u32).to_le_bytes(),
         };
         Ok((class, target))
     }

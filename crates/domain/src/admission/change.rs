@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use bonfire_search::Assignment;
 
-use crate::cluster::{Cluster, Sweep, SweepState, check_program_parameters, plan_edit};
+use crate::cluster::{
+    Cluster, Sweep, SweepState, check_changes, check_program_parameters, plan_edit,
+};
 use crate::id::{LogIndex, SweepId, WallMs};
 use crate::messages::command::{Command, SweepAction, TrialAction};
 use crate::messages::effect::{Effect, Refusal};
@@ -36,6 +38,8 @@ pub enum ChangeStep {
         step: Option<u64>,
         /// The parameters that differ from the parent's.
         parameters: Assignment,
+        /// The epochs of the fork's whole training; `None` for those of the parent.
+        epochs: Option<u32>,
     },
 }
 
@@ -168,11 +172,7 @@ fn plan_step(
             {
                 plan.specs.push((stored.clone(), raised));
             }
-            Some(Command::ControlSweep {
-                sweep: id,
-                action,
-                at,
-            })
+            Some(sweep_command(id, action, at))
         }
         ChangeStep::Trial { number, action } => {
             let trial = sweep.id_of(*number);
@@ -183,13 +183,17 @@ fn plan_step(
                 new.train.epochs = epochs;
             }
             plan.specs.extend(specs);
-            Some(Command::ControlTrial { trial, action, at })
+            Some(match action {
+                TrialAction::TrainTo { epochs } => Command::TrainLonger { trial, epochs, at },
+                action => Command::ControlTrial { trial, action, at },
+            })
         }
         ChangeStep::Fork {
             request,
             parent,
             step,
             parameters: changed,
+            epochs,
         } => {
             if let Some(program) = &sweep.spec.program
                 && let Some((key, why)) = program.why_only_one_trial(true)
@@ -210,17 +214,33 @@ fn plan_step(
             // A repeated request gets the trial that the first request created, even if the workers
             // have changed since.
             if !sweep.requests.contains_key(request) {
+                check_changes(&sweep.spec, &inherited, &parameters).map_err(|problem| {
+                    PlanError::Refused {
+                        refusal: Refusal::NoFork { problem },
+                        is_edit: false,
+                    }
+                })?;
                 plan.specs.extend(trial_specs(&inherited, &parameters));
             }
-            Some(Command::Fork {
+            Some(Command::ForkWithStages {
                 request: *request,
                 parent,
                 step,
                 parameters,
+                epochs: *epochs,
                 at,
             })
         }
     };
 
     Ok(plan)
+}
+
+fn sweep_command(sweep: SweepId, action: SweepAction, at: WallMs) -> Command {
+    match action {
+        SweepAction::Extend { limits } if limits.trains_longer() => {
+            Command::LengthenSweep { sweep, limits, at }
+        }
+        action => Command::ControlSweep { sweep, action, at },
+    }
 }

@@ -79,6 +79,9 @@ impl Cluster {
             });
         }
 
+        self.prepare_start(id, &numerics, at)?;
+        let sweep = self.sweep_mut(id.sweep)?;
+        let trial = sweep.live_mut(id.number)?;
         let from_step = trial.start_checkpoint().map_or(0, |c| c.step);
         // An attempt that continues from a checkpoint of another numerics class is not bit-exact
         // any more.
@@ -153,6 +156,12 @@ impl Cluster {
             return vec![];
         };
 
+        let end = sweep.judge_end(id.number, attempt, end);
+        let is_start_pinned = matches!(
+            &end,
+            AttemptEnd::Failed { failure: Failure::DamagedCheckpoint { step }, .. } if sweep.is_pinned(id.number, *step)
+        );
+        let has_own_length = sweep.own_epochs(id.number).is_some();
         let retry = sweep.spec.retry;
         let sweep_state = sweep.state.clone();
         let last_target = sweep.last_target();
@@ -184,7 +193,7 @@ impl Cluster {
                 let is_complete = is_program && trial.epochs() < trial.target_epoch;
                 // Trials pause only where they are compared. A user may have chosen another target.
                 let can_pause = has_population || rungs.contains(&trial.target_epoch);
-                let next = if is_complete || !can_pause {
+                let next = if is_complete || !can_pause || has_own_length {
                     TrialState::Completed
                 } else {
                     state_at_target(trial, last_target)
@@ -198,6 +207,7 @@ impl Cluster {
             // The worker is leaving, and nobody stopped the trial.
             AttemptEnd::Yielded if trial.stop_request.is_none() => TrialState::Pending,
             AttemptEnd::Yielded | AttemptEnd::Stopped => state_after_stop(trial),
+            AttemptEnd::Failed { .. } if is_start_pinned => state_after_stop(trial),
             AttemptEnd::Failed { failure, detail } => {
                 has_crashed = matches!(failure, Failure::Crashed { .. });
                 if let Failure::DamagedCheckpoint { step } = failure {

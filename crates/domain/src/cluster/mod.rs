@@ -52,7 +52,7 @@ pub use sweep::edit::{PlannedEdit, plan_edit};
 pub use sweep::packages::PACKAGES_MAX;
 pub use sweep::{Sweep, SweepState};
 pub use trial::external::INTERMEDIATE_VALUES_MAX;
-pub(crate) use trial::fork::check_program_parameters;
+pub(crate) use trial::fork::{check_changes, check_program_parameters};
 pub use trial::metrics::{Metrics, TrialMetrics};
 pub use trial::repeat;
 pub use trial::{ATTEMPTS_KEPT, AttemptRecord, Observation, StopRequest, Trial, TrialState};
@@ -251,7 +251,34 @@ impl Cluster {
                 step,
                 parameters,
                 at,
-            } => self.fork(request, parent, step, parameters, at),
+            } => self.fork(
+                request,
+                parent.sweep,
+                parameters,
+                at,
+                |sweep, parameters| {
+                    let to_the_end = |_: &mut Sweep, _, epochs| Some(epochs);
+                    sweep.create_fork(index, (parent.number, step), parameters, to_the_end)
+                },
+            ),
+            Command::ForkWithStages {
+                request,
+                parent,
+                step,
+                parameters,
+                epochs,
+                at,
+            } => self.fork(
+                request,
+                parent.sweep,
+                parameters,
+                at,
+                |sweep, parameters| {
+                    sweep.create_fork_with_stages(index, (parent.number, step), parameters, epochs)
+                },
+            ),
+            Command::TrainLonger { trial, epochs, at } => self.train_longer(trial, epochs, at),
+            Command::LengthenSweep { sweep, limits, at } => self.lengthen_sweep(sweep, limits, at),
             Command::Finish {
                 sweep,
                 ending,

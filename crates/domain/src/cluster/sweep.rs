@@ -6,6 +6,7 @@
 
 pub(super) mod audit_log;
 pub(super) mod collection;
+pub(super) mod continuation;
 pub(super) mod control;
 pub(super) mod creation;
 pub(super) mod diagnostics;
@@ -237,33 +238,18 @@ impl Sweep {
         format!("{}/{}", self.name, number)
     }
 
-    /// The spec of a trial. This is the sweep's spec, with more epochs if the trial is to train
-    /// longer, and with a different seed if the trial is a repeat.
+    /// The spec with which a trial trains. This is the sweep's spec, with other epochs if the trial
+    /// has another length, and with a different seed if the trial is a repeat.
     pub fn spec_of(&self, trial: &Trial) -> Cow<'_, Spec> {
-        let epochs = u32::try_from(trial.target_epoch).unwrap_or(u32::MAX);
-        let repeat = self.repeat(trial.number);
-
-        // If the sweep has neither planned epochs nor a population, only a user can set a target
-        // epoch. A Rust program reads the number of epochs from the spec, so the target must
-        // replace that number.
-        let is_open_ended = !self.spec.has_planned_length() && self.spec.has_settings_for_rust();
-        let is_target_from_user = is_open_ended && self.scheduler.kind().population().is_none();
-        let planned_epochs = if is_target_from_user {
-            0
-        } else {
-            self.spec.train.epochs
-        };
-        let epochs = epochs.max(planned_epochs);
-
-        if epochs == self.spec.train.epochs && repeat.is_none() {
+        let epochs = self.planned_epochs(trial);
+        let seed = self.own_seed(trial.number);
+        if epochs == self.spec.train.epochs && seed.is_none() {
             return Cow::Borrowed(&self.spec);
         }
 
         let mut spec = Spec::clone(&self.spec);
         spec.train.epochs = epochs;
-        if let Some(repeat) = repeat {
-            spec.train.seed = repeat.seed;
-        }
+        spec.train.seed = seed.unwrap_or(spec.train.seed);
         Cow::Owned(spec)
     }
 

@@ -9,6 +9,7 @@ pub(super) mod history;
 pub(super) mod metrics;
 pub(super) mod observations;
 pub mod repeat;
+pub(super) mod stages;
 pub(super) mod value;
 
 use bonfire_search::{Assignment, Ending, Event, Goal};

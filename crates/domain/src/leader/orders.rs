@@ -15,8 +15,18 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
     let sweep = cluster.sweep(id.trial.sweep)?;
     let trial = cluster.current(id)?;
 
-    // A trial that trains longer than its sweep has a spec of its own.
-    let spec = match sweep.spec_of(trial) {
+    // A trial that has another length than its sweep has a spec of its own.
+    let mut trial_spec = sweep.spec_of(trial);
+    let mut parameters = &trial.parameters;
+    let mut target_epoch = trial.target_epoch;
+    let earlier_stage = sweep.earlier_stage(trial);
+    if let Some((stage, _)) = earlier_stage {
+        trial_spec.to_mut().train.epochs = stage.epochs;
+        parameters = &stage.parameters;
+        target_epoch = target_epoch.min(stage.epochs.into());
+    }
+
+    let spec = match trial_spec {
         // A program may only name an account if its sweep has an owner, that is, was submitted with
         // a named token. The coordinator's own sweeps have no owner. Their specs come from
         // deployments, which users can write, so the account is removed.
@@ -54,8 +64,9 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
             "" => spec,
             url => with_notify_address(&spec, &hidden_address(url)),
         },
-        parameters: trial.parameters.clone(),
-        target_epoch: trial.target_epoch,
+        parameters: parameters.clone(),
+        target_epoch,
+        until_step: earlier_stage.map(|(_, end)| end),
         from: trial.start_checkpoint().cloned(),
         dataset: sweep.dataset,
         members: members(cluster, sweep, id),

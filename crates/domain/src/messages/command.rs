@@ -358,13 +358,37 @@ pub enum Command {
     RecordProgress(Vec<(AttemptId, Progress)>),
     /// Submits all of these pipeline steps, or none. Each step is listed after its upstream steps.
     SubmitSteps { steps: Vec<NewStep>, at: WallMs },
-    /// Gives a waiting step its imported rows, and the spec that was completed from those rows.
-    /// Refused unless `before` is the digest of the step's current spec.
+    /// Gives a waiting step its rows, and the spec that was completed from those rows and from the
+    /// model of `model.from`. Refused unless `before` is the digest of the step's current spec.
     SetStepRows {
         sweep: SweepId,
         before: Digest,
         spec: String,
         dataset: Digest,
+    },
+    /// Like [`TrialAction::TrainTo`], but also records the trial's stages, and pins the checkpoint
+    /// with which the trial had completed.
+    TrainLonger {
+        trial: TrialId,
+        epochs: u32,
+        at: WallMs,
+    },
+    /// Like [`SweepAction::Extend`] with more epochs, and records the same for all trials.
+    LengthenSweep {
+        sweep: SweepId,
+        limits: Limits,
+        at: WallMs,
+    },
+    /// Like `Fork`, but the fork takes the stages of its parent. Admission has checked the
+    /// parameters.
+    ForkWithStages {
+        request: u64,
+        parent: TrialId,
+        step: u64,
+        parameters: Assignment,
+        /// The epochs of the fork's whole training; `None` for those of the parent.
+        epochs: Option<u32>,
+        at: WallMs,
     },
 }
 

@@ -53,6 +53,8 @@ pub struct StartOrder {
     /// The trial has no value of the objective yet: it is not a fork, and no earlier attempt has
     /// reported one. Older coordinators never set this.
     pub lacks_value: bool,
+    /// The step after which the trial's next stage begins. A built-in model ends the attempt there.
+    pub until_step: Option<u64>,
 }
 
 /// The number that a program gives its first epoch in its output or its TensorBoard event files.

@@ -150,6 +150,11 @@ const CAPABILITIES: &[Capability] = &[
         is_needed: Spec::has_slots_for_model,
         lack: "give a built-in model several slots (resources.slots): upgrade them",
     },
+    Capability {
+        name: "continuation",
+        is_needed: |spec| spec.is_warm_start() || spec.continuation.stages.len() > 1,
+        lack: "start from another model (model.from), or repeat the stages of a trial: upgrade them",
+    },
 ];
 const _: () = assert!(CAPABILITIES.len() < u64::BITS as usize);
 

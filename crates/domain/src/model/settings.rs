@@ -45,6 +45,8 @@ pub const SEEN_BY_CLIENT: &str = "the hashes and limits of a job in place";
 /// Version 0.4.0 lists only some of the settings that it knows. It always lists this one, and
 /// earlier versions never do. So this name stands for all settings of 0.4.0.
 const MARKER_OF_0_4: &str = "parameter_file";
+pub const CONTINUATION: &str = "model.from, an imported checkpoint or the stages of a trial";
+const KEEP_EVERY: &str = "checkpoint.keep.every";
 const STEPS: &str = "after and inputs";
 const RUST_PROGRAMS: &str = "build, train.virtual_shards or checkpoint.every of a command";
 
@@ -201,6 +203,16 @@ const KNOWN: &[Setting] = &[
         name: "resources.slots of a built-in model",
         since: Release::V0_6,
         is_used: Spec::has_slots_for_model,
+    },
+    Setting {
+        name: CONTINUATION,
+        since: Release::V0_6,
+        is_used: |spec| spec.continuation != Box::default(),
+    },
+    Setting {
+        name: KEEP_EVERY,
+        since: Release::V0_6,
+        is_used: |spec| spec.checkpoint.keep_every.is_some(),
     },
 ];
 

@@ -68,11 +68,17 @@ impl QueueRetention {
             .program
             .iter()
             .any(|program| !program.checkpoint_files.is_empty());
+        let keep_last = if sweep.checkpoint.keep_every.is_some() {
+            // Only the coordinator knows which save is the Nth, so it must get all of them.
+            u32::MAX
+        } else if needs_fallback {
+            sweep.checkpoint.keep_last.max(2)
+        } else {
+            sweep.checkpoint.keep_last
+        };
+
         QueueRetention {
-            keep_last: sweep
-                .checkpoint
-                .keep_last
-                .max(if needs_fallback { 2 } else { 0 }),
+            keep_last,
             keep_best: sweep.checkpoint.keep_best,
             goal: sweep.objective.goal,
             require: require.unwrap_or_default(),

@@ -18,7 +18,7 @@ use crate::spec::{Program, Spec, TrialValue};
 const LISTED_COMMAND_MAX: usize = 500;
 /// The keys of a spec that [`Provenance::settings`] leaves out. They have no effect on a result, or
 /// another field shows them.
-const KEYS_NOT_IN_SETTINGS: &str = "kind version name description tracking notify search command env train.seed data.dataset data.valid data.files after inputs";
+const KEYS_NOT_IN_SETTINGS: &str = "kind version name description tracking notify search command env train.seed data.dataset data.valid data.files after inputs model.source";
 
 /// Texts by their names.
 pub type Facts = BTreeMap<String, String>;
@@ -33,7 +33,8 @@ pub struct Provenance {
     pub parameters: Facts,
     /// The keys are `owner`, `command`, `files`, `commit`, `image`, and `seed` or `BONFIRE_SEED`. A
     /// registered model may also have `served files`. A trial that ran in its user's folder also
-    /// has `folder` and `named files`.
+    /// has `folder` and `named files`. A trial that was continued may have `started from` and
+    /// `stages`.
     pub source: Facts,
     /// Each dataset as `NAME@VERSION`, by its key in the spec.
     pub data: Facts,
@@ -144,7 +145,7 @@ pub fn provenance(
     origin: Option<&Origin>,
     is_hidden: bool,
 ) -> Provenance {
-    let spec = sweep.spec_of(trial);
+    let spec = sweep.trained_spec_of(trial);
     let spec = spec
         .with_parameters(&trial.parameters)
         .unwrap_or_else(|_| spec.into_owned());
@@ -202,6 +203,8 @@ pub fn provenance(
         ("commit", commit),
         (seed_key, seed),
         ("image", image),
+        ("started from", start_of(&spec)),
+        ("stages", super::stages::summary(sweep, trial)),
     ];
 
     let mut settings = Facts::new();
@@ -238,6 +241,17 @@ pub fn provenance(
         no_files: files.err().map(str::to_owned),
         no_repeat: crate::cluster::repeat::obstacle(sweep, trial, is_hidden),
     }
+}
+
+/// The imported checkpoint or the model from which the trials of a spec start, with its digest.
+fn start_of(spec: &Spec) -> Option<String> {
+    let continuation = &spec.continuation;
+    let (name, blob) = match (&continuation.checkpoint, &continuation.source) {
+        (Some(checkpoint), _) => (&checkpoint.name, checkpoint.manifest),
+        (None, Some(source)) => (&source.name, source.weights),
+        (None, None) => return None,
+    };
+    Some(format!("{name} ({})", blob.digest.short()))
 }
 
 /// See [`Provenance::data`].

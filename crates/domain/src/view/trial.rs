@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ArtifactDocument, AttemptDocument, TrialRow, artifacts_of, attempts, time_text, trial_row,
+    ArtifactDocument, AttemptDocument, StageDocument, TrialRow, artifacts_of, attempts, stages,
+    time_text, trial_row,
 };
 use crate::cluster::{Cluster, Sweep, Trial, TrialState};
 use crate::id::TrialId;
@@ -37,6 +38,9 @@ pub struct TrialDocument {
     pub checkpoints: Vec<CheckpointDocument>,
     /// The spec with the trial's parameters filled in.
     pub spec: serde_json::Value,
+    /// How the trial was trained, if its plan has changed. `spec` is that of the last stage.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stages: Vec<StageDocument>,
     /// Whether the values in the spec's `env`, and the trial's `files`, are hidden from this
     /// reader.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -88,7 +92,7 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
     let sweep = cluster.sweep(id.sweep)?;
     let trial = sweep.trial(id.number)?;
     let spec = sweep
-        .spec_of(&trial)
+        .trained_spec_of(&trial)
         .with_parameters(&trial.parameters)
         .ok();
     let program = sweep.spec.program.as_ref();
@@ -103,6 +107,7 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
         spec: spec.map_or(serde_json::Value::Null, |spec| {
             shown_spec(sweep, &trial, spec)
         }),
+        stages: stages::documents(sweep, &trial),
         dataset: sweep.dataset.map(|version| version.hex()),
         command: attempts::last_command(sweep, &trial),
         files: archive.map(|archive| archive.digest.hex()),

@@ -55,7 +55,8 @@ pub(super) fn reported(sweep: &Sweep) -> Vec<WarningDocument> {
         .collect()
 }
 
-/// The warnings about the spec's command, followed by the warnings that workers have reported.
+/// The warnings about the spec's command, those that workers have reported, and the warning about
+/// the ranking.
 pub(super) fn all(sweep: &Sweep) -> Vec<WarningDocument> {
     let problems = argument_warnings(&sweep.spec).into_iter();
     let of_spec = problems.map(|problem| WarningDocument {
@@ -66,5 +67,6 @@ pub(super) fn all(sweep: &Sweep) -> Vec<WarningDocument> {
         text: problem.to_string(),
         trials: Vec::new(),
     });
-    of_spec.chain(reported(sweep)).collect()
+    let of_ranking = super::stages::schedule_warning(sweep);
+    of_spec.chain(reported(sweep)).chain(of_ranking).collect()
 }

@@ -204,6 +204,36 @@ pub fn examples() -> Vec<(&'static str, Command)> {
                 dataset: Digest::of(b"rows"),
             },
         ),
+        (
+            "train-longer",
+            Command::TrainLonger {
+                trial,
+                epochs: 30,
+                at,
+            },
+        ),
+        (
+            "lengthen-sweep",
+            Command::LengthenSweep {
+                sweep,
+                limits: bonfire_domain::spec::Limits {
+                    epochs: Some(30),
+                    ..Default::default()
+                },
+                at,
+            },
+        ),
+        (
+            "fork-with-stages",
+            Command::ForkWithStages {
+                request: 5,
+                parent: trial,
+                step: 40,
+                parameters: BTreeMap::new(),
+                epochs: Some(30),
+                at,
+            },
+        ),
     ]
 }
 

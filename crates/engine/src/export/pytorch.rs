@@ -1,4 +1,4 @@
-//! Converts weights for PyTorch's `load_state_dict`.
+//! Converts weights for PyTorch's `load_state_dict`, and back.
 
 use safetensors::tensor::TensorView;
 use safetensors::{SafeTensorError, SafeTensors};
@@ -9,26 +9,58 @@ const NAMES: [(&str, &str); 2] = [(".gamma", ".weight"), (".beta", ".bias")];
 /// The embeddings of a transformer, which have the same layout in PyTorch.
 const EMBEDDINGS: [&str; 2] = ["tokens.weight", "positions.weight"];
 
+/// PyTorch's batch normalisation counts its batches in this tensor, which no prediction needs.
+const BATCH_COUNTER: &str = ".num_batches_tracked";
+
 /// Renames weights, and transposes those of linear layers, since PyTorch stores one row for each
 /// output.
 ///
 /// # Errors
 /// The weights are damaged.
 pub fn convert(weights: &[u8]) -> Result<Vec<u8>, SafeTensorError> {
+    let renamed = |name: &str| {
+        NAMES
+            .iter()
+            .find_map(|(ours, theirs)| Some(format!("{}{theirs}", name.strip_suffix(ours)?)))
+    };
+    rewrite(&SafeTensors::deserialize(weights)?, renamed)
+}
+
+/// The inverse of [`convert`]. The weights may have been trained further in PyTorch.
+///
+/// # Errors
+/// The weights are damaged.
+pub fn convert_back(weights: &[u8]) -> Result<Vec<u8>, SafeTensorError> {
     let tensors = SafeTensors::deserialize(weights)?;
+    let renamed = |name: &str| {
+        let (layer, ours) = NAMES
+            .iter()
+            .find_map(|(ours, theirs)| Some((name.strip_suffix(theirs)?, ours)))?;
+        // Only a normalisation layer has a weight with one dimension.
+        let weight = tensors.tensor(&format!("{layer}.weight")).ok()?;
+        (weight.shape().len() == 1).then(|| format!("{layer}{ours}"))
+    };
+    rewrite(&tensors, renamed)
+}
+
+/// Transposes the linear layers. `renamed` gives the new name of a tensor, if the name changes.
+fn rewrite(
+    tensors: &SafeTensors<'_>,
+    renamed: impl Fn(&str) -> Option<String>,
+) -> Result<Vec<u8>, SafeTensorError> {
     let mut converted = Vec::new();
-    for (name, tensor) in tensors.iter() {
+    for (name, tensor) in tensors
+        .iter()
+        .filter(|(name, _)| !name.ends_with(BATCH_COUNTER))
+    {
         let mut shape = tensor.shape().to_vec();
         let mut data = tensor.data().to_vec();
         if name.ends_with(".weight") && shape.len() == 2 && !EMBEDDINGS.contains(&name) {
             data = transpose(&data, shape[0], shape[1]);
             shape.reverse();
         }
-        let renamed = NAMES
-            .iter()
-            .find_map(|(ours, theirs)| Some(format!("{}{theirs}", name.strip_suffix(ours)?)));
         converted.push((
-            renamed.unwrap_or_else(|| name.to_owned()),
+            renamed(name).unwrap_or_else(|| name.to_owned()),
             tensor.dtype(),
             shape,
             data,

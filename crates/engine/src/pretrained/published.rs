@@ -248,7 +248,7 @@ pub fn export(
 ///
 /// # Errors
 /// The file has no head.
-pub(crate) fn head_of(architecture: &Architecture, exported: &[u8]) -> Result<Vec<u8>, SavedError> {
+pub fn head_of(architecture: &Architecture, exported: &[u8]) -> Result<Vec<u8>, SavedError> {
     let file = open(PART, exported)?;
     let mut tensors = BTreeMap::new();
     for ((path, name), dimensions) in HEAD.into_iter().zip(head_names(architecture)).zip([2, 1]) {

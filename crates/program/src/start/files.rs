@@ -6,9 +6,10 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
+use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::model::arguments::json_for_yaml;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::spec::Workdir;
+use bonfire_domain::spec::{Spec, Workdir};
 use bonfire_domain::view::{parameters_json, value_json};
 use bonfire_launch::parameter_file::ParameterFile;
 use bonfire_runtime::protocol::spool::{note_sent, versions_below};
@@ -297,6 +298,9 @@ impl ProgramLaunch<'_> {
         if let Some(from) = &order.from {
             params["from_epoch"] = json!(from.epoch);
         }
+        if let Some(epoch) = target_from_user(spec, order) {
+            params["until_epoch"] = json!(epoch);
+        }
         if !self.program.checkpoint_files.is_empty() {
             // For `bonfire.log`: checkpoints find their values by the time.
             params["needs_times"] = json!(true);
@@ -349,4 +353,15 @@ impl ProgramLaunch<'_> {
             .or_else(|| group::wait_for_restart(self.trial, true))
             .unwrap_or_else(|| io_failed("wait for the other workers")(error))
     }
+}
+
+/// The epoch up to which a user continues a trial whose spec plans no length.
+fn target_from_user(spec: &Spec, order: &StartOrder) -> Option<u64> {
+    if spec.has_planned_length() || order.target_epoch >= spec.budget() {
+        return None;
+    }
+    // In a population, the target is only the end of an interval.
+    let search = Spec::from_canonical(&order.spec).ok()?.search;
+    let has_population = search.is_some_and(|search| search.scheduler.population().is_some());
+    (!has_population).then_some(order.target_epoch)
 }

@@ -75,6 +75,17 @@ impl TrainedModel {
     /// Reads an exported model. `name` is its folder or one of its two files; if it is neither,
     /// returns `None`. Another folder may have the name of a registered model.
     pub fn from_files(name: &str) -> Result<Option<TrainedModel>, Error> {
+        let trained = TrainedModel::in_any_format(name)?;
+        let format = trained.as_ref().and_then(|one| one.description.format);
+        if format == Some(ModelFormat::Pytorch) {
+            let failure = Error::invalid(format!("{name} was exported for PyTorch"));
+            return Err(failure.hint("export it without --format pytorch"));
+        }
+        Ok(trained)
+    }
+
+    /// Like [`TrainedModel::from_files`], also for weights that were exported for PyTorch.
+    pub fn in_any_format(name: &str) -> Result<Option<TrainedModel>, Error> {
         let path = Path::new(name);
         let weights = match path.extension().and_then(|e| e.to_str()) {
             _ if path.join(WEIGHTS).exists() => path.join(WEIGHTS),
@@ -88,10 +99,6 @@ impl TrainedModel {
         let description = read(weights.with_extension("json"))?;
         let description: ModelDescription = serde_json::from_slice(&description)
             .map_err(|e| Error::failed(format!("the description of {name} cannot be read: {e}")))?;
-        if description.format == Some(ModelFormat::Pytorch) {
-            let failure = Error::invalid(format!("{name} was exported for PyTorch"));
-            return Err(failure.hint("export it without --format pytorch"));
-        }
 
         let trained = TrainedModel {
             name: weights

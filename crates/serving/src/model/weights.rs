@@ -11,7 +11,7 @@ use bonfire_engine::pretrained;
 use crate::model::checkpoint_data::read_part;
 use crate::model::networks;
 
-pub use self::describe::describe;
+pub use self::describe::{describe, prepared};
 
 /// Name of the part of a checkpoint with the weights, in safetensors format.
 const WEIGHTS: &str = "weights";

@@ -54,6 +54,7 @@ impl Spec {
             retry: self.retry,
             tracking: self.tracking.clone(),
             step: self.step.clone(),
+            continuation: self.continuation.clone(),
         }
     }
 }

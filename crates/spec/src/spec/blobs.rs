@@ -10,17 +10,22 @@ use crate::id::Digest;
 use crate::network::Network;
 
 impl Spec {
-    /// The files and the image of a program, or pretrained networks.
-    #[rustfmt::skip]
+    /// The digests of [`Spec::blob_refs`].
     pub fn blobs(&self) -> Vec<Digest> {
+        self.blob_refs().iter().map(|blob| blob.digest).collect()
+    }
+
+    /// The files and the image of a program, pretrained networks, and what the trials start from.
+    #[rustfmt::skip]
+    pub fn blob_refs(&self) -> Vec<BlobRef> {
         let Spec {
-            program, model, data,
+            program, model, data, continuation,
             name: _, trials: _, task: _, loss: _, optimizer: _, schedule: _, train: _, objective: _, search: _, resources: _,
             limits: _, checkpoint: _, retry: _, tracking: _, step: _,
         } = self;
         let files = program.iter().flat_map(|program| of_program(program));
         let networks = data.iter().flat_map(|data| data.networks()).flat_map(|network| network.blobs());
-        files.chain(of_model(model)).chain(networks).map(|blob| blob.digest).collect()
+        files.chain(of_model(model)).chain(networks).chain(continuation.blobs()).collect()
     }
 }
 

@@ -93,6 +93,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
     }
 
     complete(root, &mut spec, sink);
+    super::warm_start::complete(root, &mut spec);
     if no_data && model.is_some() {
         refuse_data(root, sink);
     }
@@ -247,7 +248,7 @@ fn find_other_kind(root: &Node, path: &str, group: &str, at: super::problem::Pos
         return;
     }
     let keys: Vec<&str> = field::all()
-        .filter(|f| f.group() == group && f.key() != "kind")
+        .filter(|f| f.group() == group && !["kind", "from", "source"].contains(&f.key()))
         .filter(|f| kinds.iter().any(|kind| f.exists_for(kind)))
         .map(Field::key)
         .collect();

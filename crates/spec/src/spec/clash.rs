@@ -60,6 +60,7 @@ pub(super) fn find(spec: &Spec) -> Vec<Clash> {
     super::trees::find_clashes(spec, &mut found);
     super::pretrained::find_clashes(spec, &mut found);
     super::embed::find_clashes(spec, &mut found);
+    super::warm_start::find_clashes(spec, &mut found);
     find_in_normalisation(spec, &mut found);
     find_in_training(spec, &mut found);
     find_in_objective(spec, &mut found);
@@ -73,6 +74,9 @@ pub(super) fn find(spec: &Spec) -> Vec<Clash> {
     found.extend(unsupported.map(|message| Clash::new(&[trial_value::PATH], message)));
     let unsupported = super::confirm::unsupported(spec);
     found.extend(unsupported.map(|message| Clash::new(&["search.confirm"], message)));
+
+    // An inherited setting still has its default, which the source will replace.
+    found.retain(|clash| !clash.paths.iter().any(|path| spec.inherits(path)));
     found
 }
 
@@ -446,8 +450,8 @@ fn find_in_population(spec: &Spec, population: u32, interval: u64, found: &mut V
     }
 }
 
-/// Whether a fork must keep the value of a field. The exact check compares the specs when a fork is
-/// created; this one only looks at the field's name.
+/// Whether a fork within a population must keep the value of a field. The exact check compares the
+/// specs when a fork is created; this one only looks at the field's name.
 pub fn is_kept_by_forks(path: &str) -> bool {
     let changeable_model_fields = ["model.dropout", "model.x", "model.sleep"];
     if field::at(path).any(|field| field.kinds == ["trees"]) {

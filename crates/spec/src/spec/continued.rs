@@ -6,7 +6,7 @@ use super::fields::SWEEP;
 use super::problem::Sink;
 use super::resolved::parameter_json;
 use super::tree::{self, Node};
-use super::{Limits, ModelSpec, Spec, dots, field, hidden_address, overrides, parameter_names};
+use super::{Difference, Limits, Spec, dots, field, hidden_address, overrides, parameter_names};
 
 /// Defaults of earlier releases that have changed since, in the form of canonical specs.
 const OLD_DEFAULTS: [(&str, &str); 1] = [("data.missing", "error")];
@@ -36,8 +36,40 @@ impl SpecText {
     ///   check the sources of the dataset, of the validation rows and of `data.files`.
     pub fn continues(&self, sweep: &str, spec: &Spec) -> Option<Limits> {
         let stored = Spec::from_canonical(sweep).ok()?;
+        let (mut wanted, limits) = self.align(&stored, spec);
+        let reads_same_data = match (&stored.program, &spec.program) {
+            (Some(old), Some(new)) => new.reads_data_like(old),
+            _ => true,
+        };
+
+        // The comparison of the JSON would take these for fields that are newer than the sweep.
+        let is_same = reads_same_data
+            && wanted.step == stored.step
+            && wanted.continuation == stored.continuation
+            && wanted.objective.is_same(&stored.objective)
+            && wanted.search == stored.search;
+        if !is_same {
+            return None;
+        }
+
+        wanted.search = None;
+        let old = without_search(serde_json::from_str(sweep).ok()?);
+        let new = without_search(serde_json::to_value(&wanted).ok()?);
+        self.is_same(&old, &new, "").then_some(limits)
+    }
+
+    /// The settings because of which a sweep does not continue with this text. The arguments are as
+    /// for [`SpecText::continues`].
+    pub fn differences(&self, stored: &Spec, spec: &Spec) -> Vec<Difference> {
+        let (wanted, _) = self.align(stored, spec);
+        stored.differences(&wanted)
+    }
+
+    /// Gives `spec` the limits of a sweep, and all that the sweep's submission has filled in. Also
+    /// returns the limits in which the two differed.
+    fn align(&self, stored: &Spec, spec: &Spec) -> (Spec, Limits) {
         let mut wanted = spec.clone();
-        wanted.keep_old_defaults(&stored, |path| {
+        wanted.keep_old_defaults(stored, |path| {
             let content = self.root.find(path).map(|node| &node.content);
             content.is_some_and(|c| !matches!(c, tree::Content::Scalar(_, word) if word == "auto"))
         });
@@ -51,17 +83,15 @@ impl SpecText {
         }
 
         wanted.step.file = stored.step.file;
-        if wanted.step != stored.step || !wanted.objective.is_same(&stored.objective) {
-            return None;
+        if wanted.objective.is_same(&stored.objective) {
+            wanted.objective.value = stored.objective.value;
         }
-
-        wanted.objective.value = stored.objective.value;
         if stored.limits.is_from_fleet && wanted.limits.time.is_none() {
             wanted.limits.time = stored.limits.time;
             wanted.limits.is_from_fleet = true;
         }
 
-        let limits = Limits::between(&stored, &wanted);
+        let limits = Limits::between(stored, &wanted);
         wanted.train.epochs = stored.train.epochs;
         if let (Some(old), Some(new)) = (&stored.search, &mut wanted.search) {
             // A limit of parallel trials that was set later stays. Another one in the text is
@@ -76,22 +106,20 @@ impl SpecText {
 
         if let (Some(old), Some(new)) = (&stored.data, &mut wanted.data) {
             new.dataset.clone_from(&old.dataset);
-            new.take_networks_of(old);
             if let (Some(old), Some(new)) = (&old.valid, &mut new.valid) {
                 new.clone_from(old);
             }
         }
 
-        if let (ModelSpec::Pretrained(old), ModelSpec::Pretrained(new)) =
-            (&stored.model, &mut wanted.model)
-            && new.may_be_stored_as(&old.name)
-        {
-            new.name.clone_from(&old.name);
-            new.network.clone_from(&old.network);
+        // A sweep keeps its networks and its source, even if their names now mean newer weights.
+        wanted.take_networks_of(stored);
+        if wanted.continuation.from == stored.continuation.from {
+            wanted.continuation.source = stored.continuation.source.clone();
         }
 
-        if let (Some(old), Some(new)) = (&stored.program, &mut wanted.program) {
-            new.reads_data_like(old).then_some(())?;
+        if let (Some(old), Some(new)) = (&stored.program, &mut wanted.program)
+            && new.reads_data_like(old)
+        {
             new.complete_from(old);
         }
 
@@ -100,13 +128,7 @@ impl SpecText {
             url.clone_from(&stored.tracking.notify.url);
         }
 
-        let is_same = stored.search == wanted.search && {
-            wanted.search = None;
-            let old = without_search(serde_json::from_str(sweep).ok()?);
-            let new = without_search(serde_json::to_value(&wanted).ok()?);
-            self.is_same(&old, &new, "")
-        };
-        is_same.then_some(limits)
+        (wanted, limits)
     }
 
     /// Like [`SpecText::continues`], but the ranges of parameters and `search.confirm` may differ

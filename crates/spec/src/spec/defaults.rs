@@ -106,6 +106,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
             },
             keep_last: 1,
             keep_trials: None,
+            keep_every: None,
             keep_best: 1,
         },
         retry: RetrySpec {
@@ -113,6 +114,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
             lost: LOST_RETRIES,
         },
         step: Box::default(),
+        continuation: Box::default(),
         tracking: TrackingSpec {
             experiment: String::new(),
             tags: BTreeMap::new(),

@@ -7,12 +7,12 @@ use serde_json::Value as Json;
 
 use super::fields::SWEEP;
 use super::resolved::parameter_json;
-use super::{Problem, Spec, external, field, parameter_names};
+use super::{CheckpointSpec, Problem, Spec, external, field, parameter_names};
 use crate::excerpt::shorten;
 pub use resources::is_placement_key;
 
 /// The keys and groups that can change.
-const KEYS: [&str; 13] = [
+const KEYS: [&str; 14] = [
     "resources.priority",
     "resources.preempt",
     "resources.preemptible",
@@ -26,7 +26,9 @@ const KEYS: [&str; 13] = [
     "resources.memory",
     "train.device",
     "train.virtual_shards",
+    RETENTION,
 ];
+const RETENTION: &str = "checkpoint.keep";
 const PARAMETERS: &str = "search.parameters";
 const START: &str = "search.start";
 const LAYERS: &str = "model.layers";
@@ -44,6 +46,11 @@ pub struct Edit {
     pub changes: Vec<String>,
     /// Why the edit is impossible if a trial has trained already.
     pub only_before_training: Option<Problem>,
+}
+
+/// Whether a key says which checkpoints are kept.
+pub fn is_retention_key(path: &str) -> bool {
+    external::is_in(&[RETENTION], path)
 }
 
 impl Spec {
@@ -76,6 +83,10 @@ impl Spec {
         spec.resources.preempt = checked.resources.preempt;
         spec.resources.preemptible = checked.resources.preemptible;
         spec.resources.memory = checked.resources.memory;
+        spec.checkpoint = CheckpointSpec {
+            every: self.checkpoint.every,
+            ..checked.checkpoint
+        };
         spec.limits = checked.limits;
         spec.limits.is_from_fleet =
             self.limits.is_from_fleet && spec.limits.time == self.limits.time;
@@ -225,7 +236,7 @@ fn describe(old: &Spec, new: &Spec) -> Vec<String> {
 
 /// A value in the style of a spec, such as `{ min: 1, max: 3 }`. Switches that are off are left
 /// out.
-fn shown(value: Option<Json>) -> String {
+pub(super) fn shown(value: Option<Json>) -> String {
     let text = match value {
         None => "none".to_owned(),
         Some(Json::String(text)) => text,

@@ -84,6 +84,11 @@ impl Limits {
         *self == Limits::default()
     }
 
+    /// Whether the trials that have already trained may get more epochs.
+    pub fn trains_longer(&self) -> bool {
+        self.epochs.is_some() || self.scheduler_max.is_some()
+    }
+
     /// The limits of `new` that differ from those of `old`.
     pub fn between(old: &Spec, new: &Spec) -> Limits {
         fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {

@@ -8,10 +8,12 @@ mod blobs;
 mod check;
 mod clash;
 mod confirm;
+mod continuation;
 mod continued;
 mod data;
 mod defaults;
 mod deployment;
+mod differences;
 mod dots;
 mod edit;
 mod embed;
@@ -55,6 +57,7 @@ mod trees;
 mod trial_value;
 mod units;
 mod values;
+mod warm_start;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,6 +69,7 @@ use serde::{Deserialize, Serialize};
 pub use check::check;
 pub use clash::is_kept_by_forks;
 pub use confirm::{Confirm, SEED};
+pub use continuation::{Continuation, ImportedCheckpoint, ModelSource, TrainingStage};
 pub use continued::SpecText;
 pub use data::{
     Augment, ColumnKind, DELIMITERS, DataSpec, ImageColumn, Missing, Reading, Shuffle, TextColumn,
@@ -74,7 +78,8 @@ pub use defaults::{MODEL_PARAMETERS, metrics};
 pub use deployment::{
     AlertAddress, DEPLOYMENT_TAG, DeploymentSpec, Monitor, OnDrift, StoredDeploymentSpec,
 };
-pub use edit::{Edit, is_placement_key};
+pub use differences::Difference;
+pub use edit::{Edit, is_placement_key, is_retention_key};
 pub use embed::Embedding;
 pub use file::{BrokenRule, FileKind, check_file};
 pub use kind::{RETRAINING_TAG, SweepKind};
@@ -106,6 +111,7 @@ pub use trees::{FEW_CATEGORIES, TreeMethod, TreesSpec};
 pub use trial_value::TrialValue;
 pub use units::{bytes as parse_bytes, duration as parse_duration_ms};
 pub use values::{parameters_json, value_from_json, value_json};
+pub use warm_start::MODEL_FROM;
 
 /// A valid spec with all defaults. `search: None` is a sweep with one trial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -136,6 +142,8 @@ pub struct Spec {
     pub tracking: TrackingSpec,
     #[serde(default, skip_serializing_if = "is_default")]
     pub step: Box<Step>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub continuation: Box<Continuation>,
 }
 
 /// Who runs the trials.
@@ -351,6 +359,9 @@ pub struct CheckpointSpec {
     /// Number of best trials that keep their checkpoints after they have ended. `None`: all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_trials: Option<u32>,
+    /// Every so many checkpoints of a trial, one is kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_every: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

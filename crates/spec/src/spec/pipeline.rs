@@ -94,6 +94,17 @@ impl Step {
         })
     }
 
+    /// Whether such a path stays within an input.
+    fn has_path(&self, path: &str) -> bool {
+        self.place_of(path)
+            .is_some_and(|place| place.split('/').all(|part| part != ".."))
+    }
+
+    /// Like [`Step::unknown_input`], for a path that begins with a placeholder.
+    fn unknown_input_of(&self, path: &str) -> Option<String> {
+        self.unknown_input(path.split(['{', '}']).nth(1)?)
+    }
+
     /// Why `{inputs.NAME}` cannot be filled in. `key`: the text between the braces.
     pub(super) fn unknown_input(&self, key: &str) -> Option<String> {
         let name = key
@@ -112,9 +123,15 @@ impl Spec {
         self.data.iter().any(|data| is_input(&data.dataset))
     }
 
-    /// Why the sweep of this spec will have no files for `follower`.
-    pub fn why_no_input_for(&self, follower: &Spec) -> Option<&'static str> {
+    /// Why the sweep of this spec will have no files for the input `key` of `follower`.
+    pub fn why_no_input_for(&self, follower: &Spec, key: &str) -> Option<&'static str> {
+        let is_source = follower
+            .continuation
+            .from
+            .starts_with(&format!("{{{key}}}"));
         match &self.program {
+            None if is_source && self.trains_network() => None,
+            None if is_source => Some("trains no network, and so has no weights for model.from"),
             None if follower.program.is_none() => Some("runs no command, and so writes no rows"),
             Some(program)
                 if program.here.is_some()
@@ -131,7 +148,7 @@ impl Spec {
     }
 }
 
-fn is_input(path: &str) -> bool {
+pub(super) fn is_input(path: &str) -> bool {
     path.starts_with("{inputs.")
 }
 
@@ -173,12 +190,26 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         return;
     };
 
+    let from = &spec.continuation.from;
+    if spec.awaits_source() && !spec.step.has_path(from) {
+        let unknown = spec.step.unknown_input_of(from);
+        refuse(
+            super::MODEL_FROM,
+            unknown.as_deref().unwrap_or("must be within its input"),
+        );
+    }
+
+    if spec.awaits_source() && !data.join.is_empty() {
+        refuse("data.join", "cannot be combined with a model from an input");
+    }
+
     if !spec.awaits_rows() && !data.valid.as_deref().is_some_and(is_input) {
         // After the import, the spec has a version of a dataset.
-        if spec.program.is_none() && !spec.step.inputs.is_empty() && !data.dataset.contains('@') {
+        let reads_inputs = spec.program.is_some() || is_input(from) || data.dataset.contains('@');
+        if !reads_inputs && !spec.step.inputs.is_empty() {
             refuse(
                 "inputs",
-                "a built-in model reads an input only as its data: write data.dataset: \"{inputs.NAME}\", or use after",
+                "a built-in model reads an input only as its data or as model.from: write data.dataset: \"{inputs.NAME}\", or use after",
             );
         }
         return;
@@ -199,15 +230,8 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         .into_iter()
         .zip(&spec.step.rows)
     {
-        if spec
-            .step
-            .place_of(path)
-            .is_none_or(|place| place.split('/').any(|part| part == ".."))
-        {
-            let unknown = path
-                .split(['{', '}'])
-                .nth(1)
-                .and_then(|key| spec.step.unknown_input(key));
+        if !spec.step.has_path(path) {
+            let unknown = spec.step.unknown_input_of(path);
             refuse(
                 key,
                 unknown.as_deref().unwrap_or(
@@ -314,11 +338,20 @@ fn steps_before(
     specs: &[&Spec],
     indices: &BTreeMap<&str, usize>,
 ) -> Result<Vec<(String, usize)>, Problem> {
+    // As the name of a sweep, the name would find that step of an earlier run.
+    let source = &spec.continuation.from;
+    if indices.contains_key(source.as_str()) {
+        let message = format!(
+            "names a step of this file: add inputs: {{ base: {source} }}, and write \"{{inputs.base}}\" here"
+        );
+        return Err(Problem::at_path(super::MODEL_FROM, message));
+    }
+
     let mut found = Vec::new();
     for (key, name) in spec.step.predecessors() {
         if let Some(&index) = indices.get(name) {
             if let Some(why) = specs[index]
-                .why_no_input_for(spec)
+                .why_no_input_for(spec, &key)
                 .filter(|_| key.starts_with(INPUTS))
             {
                 return Err(Problem::at_path(key, format!("{name} {why}")));

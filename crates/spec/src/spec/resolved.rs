@@ -38,7 +38,8 @@ impl Spec {
             Some(_) => !external::is_in(&program::KEYS, field.path),
             None => self.is_external() && !external::supports(field.path),
         };
-        let is_hidden = super::trial_value::is_hidden(self, field.path);
+        let is_hidden =
+            super::trial_value::is_hidden(self, field.path) || self.inherits(field.path);
         if has_no_effect || is_hidden || matches!(field.ty, FieldType::Unsupported) {
             return false;
         }

@@ -80,7 +80,10 @@ pub fn validate_prepared(
             push(positive::PATH, message);
         }
         let empty = names.iter().zip(counts).find(|(_, count)| **count == 0);
-        if let (ClassWeights::Balanced, Some((name, _))) = (&spec.loss.class_weights, empty) {
+        // A warm start keeps the classes of its source, even if the new rows lack some.
+        if let (ClassWeights::Balanced, Some((name, _))) = (&spec.loss.class_weights, empty)
+            && !spec.is_warm_start()
+        {
             let message =
                 format!("balanced cannot weight class {name:?}, which has no training rows");
             push("loss.class_weights", message);

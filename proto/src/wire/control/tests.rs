@@ -63,6 +63,7 @@ fn requests_round_trip() {
         trial: "a/1".into(),
         step: Some(0),
         parameters,
+        epochs: Some(12),
     });
 
     check_round_trip::<AddArtifact, pb::AddArtifactRequest>(AddArtifact {

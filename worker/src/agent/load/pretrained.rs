@@ -57,6 +57,10 @@ impl Loader {
             }
         }
 
+        if let Some(layout) = preparation.source {
+            files.push(self.fetch_network_file(layout, pins).await?);
+        }
+
         let mut manifests = Vec::new();
         for source in preparation.sources_of_features() {
             let json = Box::pin(self.prepared_manifest(&source, slot, None)).await?;
@@ -78,7 +82,7 @@ impl Loader {
             Ok(()) => Ok(self.local_blob(blob)),
             Err(error @ FetchError::Gone { .. }) => {
                 let text = format!(
-                    "{error}; it is a file of the pretrained network: submit the spec again to upload it, and resume"
+                    "{error}; it is a file of the pretrained network or of model.from: submit the spec again to upload it, and resume"
                 );
                 Err(failed(Failure::DamagedData, text))
             }

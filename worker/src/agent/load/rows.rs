@@ -97,6 +97,14 @@ impl Loader {
             _ => None,
         };
 
+        // An attempt that continues from a checkpoint already has the source's weights.
+        let mut source_files = Vec::new();
+        if let (Some(source), None) = (&spec.continuation.source, &order.from) {
+            for blob in [source.layout, source.weights] {
+                source_files.push(self.fetch_network_file(blob, pins).await?);
+            }
+        }
+
         let has_lanes = |manifest: &PreparedManifest| Order::of(&spec, manifest).has_lanes();
         let members_divide_rows = order.members.len() > 1 && manifests.iter().any(has_lanes);
         let download = if members_divide_rows && !self.has_all_files(&manifests).await? {
@@ -128,11 +136,13 @@ impl Loader {
 
         let mut data = Vec::new();
         for ((fold, manifest), json) in folds.iter().zip(&manifests).zip(texts) {
+            let mut files = self
+                .fetch_fold(fold, manifest, download, order.slot, pins)
+                .await?;
+            files.extend_from_slice(&source_files);
             data.push(LocalData {
                 manifest: json.as_ref().clone(),
-                files: self
-                    .fetch_fold(fold, manifest, download, order.slot, pins)
-                    .await?,
+                files,
                 remote: remote.clone(),
                 pretrained: pretrained.clone(),
             });

@@ -5,6 +5,7 @@
 mod evaluation;
 #[cfg(test)]
 mod tests;
+mod warm_start;
 
 use std::time::Duration;
 

@@ -184,10 +184,14 @@ impl<'a> Training<'a> {
         }
     }
 
-    /// Continues from the checkpoint in the order.
+    /// Continues from the checkpoint in the order. Without a checkpoint, loads the weights of
+    /// `model.from`, if the spec has that setting.
     fn resume(&mut self) -> Result<(), AttemptEnd> {
         let Some(from) = &self.trial.begin.order.from else {
-            return Ok(());
+            return match &self.trial.spec.continuation.source {
+                Some(source) => self.models.start_from(source, &self.trial.begin.data),
+                None => Ok(()),
+            };
         };
 
         let damaged =
@@ -244,12 +248,9 @@ impl<'a> Training<'a> {
         self.trial.report_started(self.step);
         self.trial.outbox.flush();
 
-        let target_step = self
-            .trial
-            .begin
-            .order
-            .target_epoch
-            .saturating_mul(self.steps_per_epoch);
+        let order = &self.trial.begin.order;
+        let end_of_target = order.target_epoch.saturating_mul(self.steps_per_epoch);
+        let target_step = end_of_target.min(order.until_step.unwrap_or(u64::MAX));
         self.models.bin_rows(&self.trial, bins)?;
 
         match &self.trial.begin.member {

@@ -19,6 +19,8 @@ pub(super) fn client_only_problems(spec: &Spec) -> Vec<Problem> {
     let network = "the coordinator downloads no pretrained networks";
     refuse("model.name", spec.model.is_pretrained(), network);
     refuse("data.embed", spec.embeds_columns(), network);
+    let reads_model = spec.is_warm_start() && !spec.awaits_source();
+    refuse("model.from", reads_model, "the coordinator reads no models");
     let joins = spec.data.iter().any(|data| !data.join.is_empty());
     refuse("data.join", joins, "the coordinator joins no feature views");
 

@@ -179,6 +179,7 @@ impl Cluster {
         }
 
         let (event, best_candidate) = sweep.record(id.number, observation, metrics);
+        sweep.check_first_value(id.number);
         if sweep.repeat(id.number).is_some() {
             return vec![];
         }
@@ -252,7 +253,12 @@ impl Cluster {
         }
 
         // An attempt that skipped an unloadable newest checkpoint replaces it (see `fallback.rs`).
-        let replaces_newest = trial.skips_newest_checkpoint();
+        let is_pinned = |newest: &Checkpoint| {
+            let sweep = self.sweep(id.sweep);
+            sweep.is_some_and(|sweep| sweep.is_pinned(id.number, newest.step))
+        };
+        let replaces_newest =
+            trial.skips_newest_checkpoint() && !trial.last_checkpoint().is_some_and(is_pinned);
         let remaining = trial.checkpoints.len() - usize::from(replaces_newest);
         let is_same_step = |stored: &Checkpoint| stored.step == checkpoint.step;
         if let Some(index) = trial.checkpoints[..remaining].iter().position(is_same_step) {
@@ -271,6 +277,9 @@ impl Cluster {
         }
 
         self.library.blobs.add_references(&digests);
+        if let Ok(sweep) = self.sweep_mut(id.sweep) {
+            sweep.count_save(id.number, checkpoint.step);
+        }
         if let Ok(trial) = self.sweep_mut(id.sweep).and_then(|s| s.live_mut(id.number)) {
             let unloadable = trial.checkpoints.pop_if(|_| replaces_newest);
             trial.checkpoints.push(checkpoint);
@@ -303,12 +312,13 @@ impl Cluster {
             .program
             .iter()
             .any(|program| !program.checkpoint_files.is_empty());
+        let mut pinned = sweep.retained_steps(id.number);
 
         let Ok(trial) = sweep.live_mut(id.number) else {
             return;
         };
 
-        let mut pinned: Vec<u64> = fork_step.into_iter().chain(best_step).collect();
+        pinned.extend(fork_step.into_iter().chain(best_step));
         if !trial.state.is_terminal() {
             pinned.extend(trial.checkpoints.last().map(|c| c.step));
         }

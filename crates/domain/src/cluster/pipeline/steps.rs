@@ -163,6 +163,10 @@ impl Cluster {
             && !spec.step.inputs.is_empty()
         {
             step.inputs = Arc::clone(&find(name)?.named.step.inputs);
+            // The hand-over job reads the built-in models from their checkpoints.
+            if spec.step.hands_over {
+                Arc::make_mut(&mut step.inputs).retain(|_, input| !input.is_exported);
+            }
         }
         Ok(step)
     }
@@ -239,12 +243,17 @@ impl Cluster {
         let spec = Spec::from_canonical(text).map_err(|error| Refusal::SpecUnreadable {
             problem: error.to_string(),
         })?;
-        let is_current =
-            Digest::of(sweep.spec_text.as_bytes()) == before && sweep.spec.awaits_rows();
-        if !is_current || spec.blobs() != sweep.spec.blobs() {
+        let old_blobs = sweep.spec.blobs();
+        let new_blobs = spec.blobs();
+        let is_awaited =
+            sweep.spec.awaits_source() || (sweep.spec.awaits_rows() && new_blobs == old_blobs);
+        if Digest::of(sweep.spec_text.as_bytes()) != before || !is_awaited {
             return Err(Refusal::SpecChanged);
         }
 
+        self.library.blobs.try_add_references(&new_blobs)?;
+        self.library.blobs.release(&old_blobs);
+        let sweep = self.sweep_mut(id)?;
         sweep.set_spec(spec);
         sweep.dataset = Some(dataset);
         Ok(vec![Effect::SweepExtended { sweep: id }])
@@ -308,6 +317,9 @@ impl Cluster {
         let inputs = match step.named.step.stage {
             Stage::HandingOver(_) if step.spec.awaits_rows() => {
                 return Err("its rows were not imported".to_owned());
+            }
+            Stage::HandingOver(_) if step.spec.awaits_source() => {
+                return Err("the model of model.from was not read".to_owned());
             }
             Stage::HandingOver(job) => self.inputs_with_exports(step, job)?,
             _ => self.inputs_from_predecessors(step)?,

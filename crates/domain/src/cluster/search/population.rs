@@ -9,8 +9,9 @@ use bonfire_search::{Assignment, Event, Exploit, Promotion, SlotAction, explore}
 use crate::cluster::sweep::{Sweep, SweepState};
 use crate::cluster::trial::{Trial, TrialState, fork};
 use crate::cluster::{Cluster, Outcome};
-use crate::id::{LogIndex, TrialId, WallMs};
+use crate::id::{Digest, LogIndex, TrialId, WallMs};
 use crate::messages::effect::{Effect, Refusal};
+use crate::model::checkpoint::Checkpoint;
 use crate::spec::is_kept_by_forks;
 
 /// Maximum number of times that the parameters of a fork are drawn. A draw is repeated if it
@@ -114,35 +115,49 @@ impl Sweep {
         parent: (u32, u64),
         parameters: Assignment,
         target: impl FnOnce(&mut Sweep, u64, u64) -> Option<u64>,
-    ) -> Result<Vec<crate::id::Digest>, Refusal> {
-        let (parent_number, step) = parent;
-        self.check_checkpoints_not_dropped(parent_number)?;
-        let source = self
-            .trial(parent_number)
-            .ok_or(Refusal::NoSuchTrial)?
-            .into_owned();
+    ) -> Result<Vec<Digest>, Refusal> {
+        let (source, checkpoint) = self.fork_origin(parent)?;
+        let epoch = checkpoint.epoch;
+        let epochs = fork::check(&self.spec, &source.parameters, &parameters, epoch)
+            .map_err(|problem| Refusal::NoFork { problem })?;
+        let target = target(self, epoch, epochs).ok_or_else(|| not_replaceable(source.state))?;
+        Ok(self.add_fork(index, &source, checkpoint, parameters, target))
+    }
+
+    /// The trial with this number, and its checkpoint at this step.
+    pub(in crate::cluster) fn fork_origin(
+        &self,
+        parent: (u32, u64),
+    ) -> Result<(Trial, Checkpoint), Refusal> {
+        let (number, step) = parent;
+        self.check_checkpoints_not_dropped(number)?;
+        let source = self.trial(number).ok_or(Refusal::NoSuchTrial)?.into_owned();
         let checkpoint = source
             .checkpoints
             .iter()
             .find(|c| c.step == step)
             .ok_or(Refusal::NoSuchCheckpoint { step })?
             .clone();
+        Ok((source, checkpoint))
+    }
 
-        let old = &source.parameters;
-        let epoch = checkpoint.epoch;
-        let epochs = fork::check(&self.spec, old, &parameters, epoch)
-            .map_err(|problem| Refusal::NoFork { problem })?;
-        let target = target(self, epoch, epochs).ok_or_else(|| not_replaceable(source.state))?;
-
-        let number = self.next;
+    /// Returns the blobs of the checkpoint.
+    pub(in crate::cluster) fn add_fork(
+        &mut self,
+        index: LogIndex,
+        source: &Trial,
+        checkpoint: Checkpoint,
+        parameters: Assignment,
+        target_epoch: u64,
+    ) -> Vec<Digest> {
         // The fork has no value before its own first evaluation.
-        let mut trial = Trial::new(number, parameters, target, index);
-        trial.parent = Some(parent);
+        let mut trial = Trial::new(self.next, parameters, target_epoch, index);
+        trial.parent = Some((source.number, checkpoint.step));
         trial.exact = source.exact;
         let blobs = checkpoint.blobs().map(|b| b.digest).collect();
         trial.checkpoints.push(checkpoint);
         self.add_trial(trial);
-        Ok(blobs)
+        blobs
     }
 }
 

@@ -38,6 +38,7 @@ pub(crate) struct SweepFields {
     pub interruptions: BTreeMap<u32, crate::cluster::attempt::in_place_restart::Interruption>,
     pub observed: crate::cluster::trial::observations::Observed,
     pub step: crate::cluster::pipeline::steps::StepState,
+    pub training: crate::cluster::trial::stages::TrainingRecords,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

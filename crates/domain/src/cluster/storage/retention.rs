@@ -13,6 +13,7 @@ use crate::cluster::{Cluster, Sweep, SweepState, Trial, TrialMetrics, TrialState
 use crate::id::SweepId;
 use crate::messages::effect::{Effect, Refusal};
 use crate::model::reason::Reason;
+use crate::model::settings::release_needed;
 use crate::spec::TrialValue;
 
 /// Why a trial has no checkpoints any more.
@@ -130,8 +131,14 @@ impl Sweep {
         retained.extend(self.undominated(&all));
         retained.extend(self.undominated(&with_best_model));
 
+        // A trial that got worse by training on must keep the model with which it had completed.
+        let has_pinned = |trial: &Trial| {
+            let mut checkpoints = trial.checkpoints.iter();
+            checkpoints.any(|checkpoint| self.is_pinned(trial.number, checkpoint.step))
+        };
         settled
             .iter()
+            .filter(|trial| !has_pinned(trial))
             .map(|trial| trial.number)
             .filter(|number| !retained.contains(number))
             .collect()
@@ -254,7 +261,10 @@ impl Cluster {
     /// earlier versions refuse the snapshot.
     pub(in crate::cluster) fn outranked(&self) -> Vec<(SweepId, &BTreeSet<u32>)> {
         self.sweeps()
-            .filter(|sweep| crate::model::settings::release_needed(&sweep.spec).is_some())
+            .filter(|sweep| {
+                // An edit may have removed `checkpoint.keep.trials` after it has deleted something.
+                !sweep.outranked.is_empty() || release_needed(&sweep.spec).is_some()
+            })
             .map(|sweep| (sweep.id, &sweep.outranked))
             .collect()
     }

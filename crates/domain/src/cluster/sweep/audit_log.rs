@@ -11,6 +11,7 @@ use crate::messages::effect::Effect;
 /// Maximum number of entries in the audit log of a sweep. The oldest entries are removed first.
 const AUDIT_ENTRIES_MAX: usize = 100;
 pub(in crate::cluster) const SUBMITTED: &str = "submitted";
+const RAISED_LIMITS: &str = "raised the limits";
 
 /// An action of a user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +36,7 @@ pub fn audit_entry_of(command: &Command) -> Option<(Option<SweepId>, String, Wal
                 SweepAction::Pause | SweepAction::SetAside => "paused",
                 SweepAction::Resume => "resumed",
                 SweepAction::Cancel { .. } => "cancelled",
-                SweepAction::Extend { .. } => "raised the limits",
+                SweepAction::Extend { .. } => RAISED_LIMITS,
                 SweepAction::Retry { .. } => "retried the failed trials",
                 SweepAction::Stop { .. } | SweepAction::Delete => return None,
             };
@@ -55,7 +56,12 @@ pub fn audit_entry_of(command: &Command) -> Option<(Option<SweepId>, String, Wal
         | Command::ContinueSweep {
             sweep, what, at, ..
         } => (Some(*sweep), what.clone(), *at),
-        Command::Fork { parent, at, .. } => {
+        Command::LengthenSweep { sweep, at, .. } => (Some(*sweep), text(RAISED_LIMITS), *at),
+        Command::TrainLonger { trial, at, .. } => {
+            let what = format!("resumed trial {}", trial.number);
+            (Some(trial.sweep), what, *at)
+        }
+        Command::Fork { parent, at, .. } | Command::ForkWithStages { parent, at, .. } => {
             let what = format!("forked trial {}", parent.number);
             (Some(parent.sweep), what, *at)
         }

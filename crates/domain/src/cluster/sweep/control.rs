@@ -6,7 +6,7 @@ use bonfire_search::{Assignment, Ending, Event};
 use super::{Sweep, SweepState};
 use crate::cluster::trial::{StopRequest, Trial, TrialState};
 use crate::cluster::{Cluster, Outcome};
-use crate::id::{AttemptId, SlotId, SweepId, TrialId, WallMs};
+use crate::id::{AttemptId, Digest, SlotId, SweepId, TrialId, WallMs};
 use crate::messages::command::{SweepAction, SweepEnding, TrialAction};
 use crate::messages::effect::{Effect, Refusal};
 use crate::model::reason::Reason;
@@ -212,7 +212,8 @@ impl Cluster {
         };
         let has_ended = trial.state.is_terminal() && trial.state != TrialState::Completed;
         let target = trial.target_epoch;
-        let is_between_rungs = trial.epochs() < target && target < sweep.last_target();
+        let has_rungs = sweep.own_epochs(id.number).is_none();
+        let is_between_rungs = has_rungs && trial.epochs() < target && target < sweep.last_target();
         match action {
             TrialAction::Resume if has_ended && is_between_rungs && !sweep.spec.is_external() => {
                 let epochs = sweep.spec.train.epochs;
@@ -238,7 +239,8 @@ impl Cluster {
             return Ok(self.transition(id, TrialState::Pending, at));
         }
 
-        let budget = sweep.spec.budget();
+        let own_epochs = sweep.own_epochs(id.number);
+        let budget = own_epochs.map_or(sweep.spec.budget(), u64::from);
         let is_external = sweep.spec.is_external();
         let is_mean = sweep.spec.is_mean_over_instances();
         let has_population = sweep.scheduler.kind().population().is_some();
@@ -294,16 +296,17 @@ impl Cluster {
         }
     }
 
+    /// Adds a user's fork to a sweep. `create` adds the trial with the parameters, and returns the
+    /// blobs of its checkpoint.
     pub(in crate::cluster) fn fork(
         &mut self,
         request: u64,
-        parent: TrialId,
-        step: u64,
+        id: SweepId,
         parameters: Assignment,
         at: WallMs,
+        create: impl FnOnce(&mut Sweep, Assignment) -> Result<Vec<Digest>, Refusal>,
     ) -> Outcome {
-        let index = self.applied;
-        let sweep = self.sweep_mut(parent.sweep)?;
+        let sweep = self.sweep_mut(id)?;
         if let Some(number) = sweep.requests.get(&request) {
             let trial = sweep.id_of(*number);
             return Ok(vec![Effect::TrialCreated { trial }]);
@@ -314,10 +317,7 @@ impl Cluster {
             number,
             parameters: parameters.clone(),
         };
-        let digests =
-            sweep.create_fork(index, (parent.number, step), parameters, |_, _, epochs| {
-                Some(epochs)
-            })?;
+        let digests = create(sweep, parameters)?;
         sweep.requests.insert(request, number);
 
         // The fork trains to the end. The scheduler does not compare ended trials at rungs, so it
@@ -330,10 +330,7 @@ impl Cluster {
         self.library.blobs.add_references(&digests);
         Ok(vec![
             // A sampler that is rebuilt from the state gets this same event.
-            Effect::SamplerEvent {
-                sweep: parent.sweep,
-                event,
-            },
+            Effect::SamplerEvent { sweep: id, event },
             Effect::TrialCreated { trial },
         ])
     }

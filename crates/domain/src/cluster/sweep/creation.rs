@@ -142,7 +142,8 @@ impl Cluster {
         }
 
         let mut effects = Vec::with_capacity(parameters.len() * 2);
-        for (number, parameters) in (first..).zip(parameters) {
+        for (number, sampled) in (first..).zip(parameters) {
+            let parameters = sweep.take_stages_of_spec(number, sampled);
             let event = bonfire_search::Event::Created {
                 number,
                 parameters: parameters.clone(),

@@ -151,7 +151,7 @@ impl Cluster {
     ) -> Outcome {
         let sweep = self.sweep(id).ok_or(Refusal::NoSuchSweep)?;
         if sweep.state.is_terminal()
-            && let Some(spec) = sweep.spec_with_other_placement(before, text)
+            && let Some(spec) = sweep.spec_for_later_trials(before, text)
         {
             let index = self.applied;
             let sweep = self.sweep_mut(id)?;

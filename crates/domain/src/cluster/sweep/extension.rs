@@ -25,7 +25,7 @@ impl Cluster {
         let sweep = self.sweep_mut(id)?;
         let refused = |problem: String| Refusal::NotExtended { problem };
         let spec = limits.raise(&sweep.spec).map_err(refused)?;
-        let is_longer = limits.epochs.is_some() || limits.scheduler_max.is_some();
+        let is_longer = limits.trains_longer();
         let ended = sweep.state.is_terminal();
         let running = sweep.count(TrialState::Running);
 
@@ -313,6 +313,7 @@ impl Sweep {
 
         let waits_at_rung = trial.parent.is_none() && self.scheduler.is_at_rung(number);
         let target = match trial.parent {
+            Some(_) if self.own_epochs(number).is_some() => Some(trial.target_epoch),
             Some(_) => Some(self.spec.budget()),
             None => self.scheduler.target(number),
         };

@@ -66,17 +66,19 @@ impl Sweep {
         self.edit_history.edited.is_some()
     }
 
-    /// The edited spec, if the edit changes where trials run and leaves the search unchanged. An
-    /// ended sweep accepts such a spec, for trials that are resumed later.
-    pub(in crate::cluster) fn spec_with_other_placement(
+    /// The edited spec, if the edit changes where trials run or which checkpoints they keep, and
+    /// leaves the search unchanged. An ended sweep accepts such a spec, for trials that are resumed
+    /// later.
+    pub(in crate::cluster) fn spec_for_later_trials(
         &self,
         before: Digest,
         text: &str,
     ) -> Option<Spec> {
         let spec = Spec::from_canonical(text).ok()?;
         let is_current = Digest::of(self.spec_text.as_bytes()) == before;
-        (is_current && spec.search == self.spec.search && !self.spec.has_same_placement(&spec))
-            .then_some(spec)
+        let affects_trials =
+            !self.spec.has_same_placement(&spec) || self.spec.checkpoint != spec.checkpoint;
+        (is_current && spec.search == self.spec.search && affects_trials).then_some(spec)
     }
 
     /// If `spec` changes the virtual shards (the parts into which each batch is split), marks the

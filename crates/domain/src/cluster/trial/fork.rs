@@ -3,10 +3,10 @@
 
 use bonfire_search::{Assignment, Range, Value};
 
-use crate::spec::{Spec, nearest};
+use crate::spec::{Difference, Spec, nearest};
 
-/// Checks the changes of a fork. Returns the total number of epochs of the fork's training, or a
-/// message that says what is wrong and what to do.
+/// Checks the changes of a fork within a population, or in an older log. Returns the total number
+/// of epochs of the fork's training, or a message that says what is wrong and what to do.
 ///
 /// A checkpoint contains weights, the optimizer's state and a position in the data. So the data and
 /// its order, the shape of the model and the kind of optimizer must stay the same.
@@ -19,14 +19,8 @@ pub fn check(
     fork: &Assignment,
     epoch: u64,
 ) -> Result<u64, String> {
-    let trial_spec = |parameters| {
-        spec.with_parameters(parameters).map_err(|problems| {
-            let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
-            lines.join("; ")
-        })
-    };
-    let old = trial_spec(parent)?;
-    let new = trial_spec(fork)?;
+    let old = trial_spec(spec, parent)?;
+    let new = trial_spec(spec, fork)?;
 
     let unchanged = [
         ("data", old.data == new.data && old.task == new.task),
@@ -65,6 +59,35 @@ pub fn check(
     }
 
     Ok(epochs)
+}
+
+/// Checks the changes of a user's fork.
+///
+/// # Errors
+/// The first setting with which the parent's checkpoint cannot continue, and what to do.
+pub fn check_changes(spec: &Spec, parent: &Assignment, fork: &Assignment) -> Result<(), String> {
+    let old = trial_spec(spec, parent)?;
+    let new = trial_spec(spec, fork)?;
+    let Some(Difference { path, .. }) = old.breaking_differences(&new).into_iter().next() else {
+        return Ok(());
+    };
+
+    let keeps_weights = old.trains_network() && !path.starts_with("model.");
+    let remedy = if keeps_weights {
+        "a new sweep can start from the same weights, with model.from"
+    } else {
+        "submit a new sweep to change it"
+    };
+    Err(format!(
+        "a fork continues from its parent's checkpoint, so {path} cannot change: {remedy}"
+    ))
+}
+
+fn trial_spec(spec: &Spec, parameters: &Assignment) -> Result<Spec, String> {
+    spec.with_parameters(parameters).map_err(|problems| {
+        let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
+        lines.join("; ")
+    })
 }
 
 /// Checks the changes of a fork whose trials run a program. The spec of such a trial has no fields

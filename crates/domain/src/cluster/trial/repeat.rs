@@ -32,7 +32,7 @@ pub fn obstacle(sweep: &Sweep, trial: &Trial, is_hidden: bool) -> Option<String>
         "belongs to a deployment: see bonfire deployment --help"
     } else if spec.kind() == SweepKind::HandOver {
         "has prepared the inputs of another sweep: repeat a trial of that sweep"
-    } else if trial.parent.is_some() {
+    } else if trial.parent.is_some() && !spec.has_own_loop() {
         "began with the checkpoint of another trial: use bonfire trial fork"
     } else if sweep.has_replaced_program_of(trial) {
         "ran before a retry replaced the program, whose files are not kept: add its parameters to search.start of a new sweep"
@@ -47,15 +47,22 @@ pub fn warning(sweep: &Sweep, trial: &Trial) -> Option<String> {
     let label = sweep.label_of(trial.number);
     let state = trial.state.name();
     let has_ended = matches!(trial.state, TrialState::Completed | TrialState::Failed);
-    (!has_ended).then(|| {
-        format!("{label} is {state}, but its repeat trains to the end, so their values may differ")
-    })
+    let why = if !has_ended {
+        &format!("is {state}, but its repeat trains to the end")
+    } else if trial.parent.is_some() {
+        "is a fork, and its repeat also has the evaluations before the fork"
+    } else if !sweep.spec.has_own_loop() && sweep.stages_of(trial).len() > 1 {
+        "was trained on after its end, but its repeat gets all the epochs at its start"
+    } else {
+        return None;
+    };
+    Some(format!("{label} {why}, so their values may differ"))
 }
 
 /// The spec that repeats a trial. The trial must have no [`obstacle`]. `None` if the search was
 /// edited and no longer allows the trial's parameters.
 pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
-    let mut spec = sweep.spec_of(trial).into_owned();
+    let mut spec = sweep.trained_spec_of(trial).into_owned();
     spec.name = spec
         .name
         .trim_end_matches(SUFFIX)
@@ -83,7 +90,23 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
         spec.limits.time = None;
     }
 
-    let last_epoch = sweep.last_target().max(trial.target_epoch);
+    // The search suggests the parameters of the first stage, and the stages then replace them.
+    let stages = sweep.stages_of(trial);
+    let has_continued = trial.parent.is_some() || spec.continuation.checkpoint.is_some();
+    let has_stages = spec.has_own_loop() && (stages.len() > 1 || has_continued);
+    let parameters = match stages.first() {
+        Some(first) if has_stages => first.parameters.clone(),
+        _ => trial.parameters.clone(),
+    };
+    spec.continuation.stages = if has_stages { stages } else { Vec::new() };
+
+    // Only a scheduler gives a completed trial a reason, when the trial has converged.
+    let has_converged = trial.state == TrialState::Completed && trial.reason.is_some();
+    let last_epoch = if has_stages && has_converged {
+        trial.epochs()
+    } else {
+        sweep.last_target().max(trial.target_epoch)
+    };
     let early_end = (last_epoch < spec.budget()).then_some(last_epoch);
     let Some(search) = &mut spec.search else {
         return Some(spec);
@@ -91,12 +114,12 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
 
     // The spec keeps its search space. The program's command may mention parameters that this trial
     // does not have, and only the space declares their names.
-    if !search.space.contains(&trial.parameters) {
-        search.space = with_values(&search.space, &trial.parameters)?;
+    if !search.space.contains(&parameters) {
+        search.space = with_values(&search.space, &parameters)?;
     }
 
     search.sampler = SamplerKind::Random;
-    search.start = vec![trial.parameters.clone()];
+    search.start = vec![parameters.clone()];
     search.limit.trials = Some(1);
     search.limit.time = None;
     search.limit.forgiven = 0;
@@ -104,8 +127,11 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
     search.confirm = None;
 
     search.scheduler = match (search.scheduler, early_end) {
-        // These schedulers determine the value of a single trial, so the repeat keeps them.
-        (scheduler @ (SchedulerKind::Plateau { .. } | SchedulerKind::Wilcoxon { .. }), _) => {
+        // These schedulers determine the value of a single trial, so the repeat keeps them. But
+        // they would end a trial that a user has continued beyond their verdict.
+        (scheduler @ (SchedulerKind::Plateau { .. } | SchedulerKind::Wilcoxon { .. }), _)
+            if !has_stages =>
+        {
             scheduler
         }
         // Lowering `train.epochs` would change the learning rate schedule, so a single rung ends
@@ -119,8 +145,7 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
     };
 
     let first = spec.sampler()?.suggest_many(0, 1);
-    matches!(&first[..], [Suggestion::Trial(parameters)] if *parameters == trial.parameters)
-        .then_some(spec)
+    matches!(&first[..], [Suggestion::Trial(suggested)] if *suggested == parameters).then_some(spec)
 }
 
 /// Makes `space` contain `values`. If an edit has moved a range so that it excludes its value, the

@@ -65,12 +65,21 @@ fn release_needed(command: &Command) -> Option<Release> {
         | Command::EditSweep { spec, .. }
         | Command::ContinueSweep { spec, .. }
         | Command::StartServer { spec, .. }
+        | Command::SetStepRows { spec, .. }
         | Command::ControlSweep {
             action: SweepAction::Retry { spec: Some(spec) },
             ..
-        } => settings::release_needed(&Spec::from_canonical(spec).ok()?),
+        } => release_of_spec(spec),
+        Command::SubmitSteps { steps, .. } => {
+            let releases = steps.iter().filter_map(|step| release_of_spec(&step.spec));
+            releases.max()
+        }
         _ => None,
     }
+}
+
+fn release_of_spec(canonical: &str) -> Option<Release> {
+    settings::release_needed(&Spec::from_canonical(canonical).ok()?)
 }
 
 /// Decodes one entry of the log.

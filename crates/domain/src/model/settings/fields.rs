@@ -13,8 +13,9 @@
 
 use self::OlderWorkers::{Ignore, Need};
 use super::{
-    DEFAULT_TIME, DOTS_EXPONENTS, GPU_IN_PERCENT, IDLE_LIMIT, PROJECT_FOLDER, ROWS_VERSION,
-    RUNS_ONCE, RUST_PROGRAMS, SEEN_BY_CLIENT, SMALL_CATEGORIES, STEPS,
+    CONTINUATION, DEFAULT_TIME, DOTS_EXPONENTS, GPU_IN_PERCENT, IDLE_LIMIT, KEEP_EVERY,
+    PROJECT_FOLDER, ROWS_VERSION, RUNS_ONCE, RUST_PROGRAMS, SEEN_BY_CLIENT, SMALL_CATEGORIES,
+    STEPS,
 };
 use crate::{search, spec};
 
@@ -49,7 +50,12 @@ macro_rules! enums {
 const FIELDS: &[(&str, OlderWorkers)] = structs! {
     spec::Spec [name, trials, program, data, task, model, loss, optimizer, schedule, train, objective, search, resources, limits,
         checkpoint, retry, tracking]
-        + step => (STEPS, Need("inputs"));
+        + step => (STEPS, Need("inputs"))
+        + continuation => (CONTINUATION, Need("continuation"));
+    spec::Continuation [from, source, inherited, checkpoint, stages];
+    spec::ModelSource [name, layout, weights];
+    spec::ImportedCheckpoint [name, step, epoch, manifest, chunks, numerics, exact];
+    spec::TrainingStage [from_step, epochs, parameters];
     spec::Step [after, inputs, rows, inputs_of, hands_over, file];
     spec::Program [command, files, archive, setup, env, secrets, serve, by_steps, pauses, env_names, keep, metrics, image, image_file,
         image_digest, groups, checkpoint_files]
@@ -88,7 +94,8 @@ const FIELDS: &[(&str, OlderWorkers)] = structs! {
     spec::AttemptLimits [time, no_progress]
         + is_from_fleet => (DEFAULT_TIME, ONLY_FOR_THE_LEADER);
     spec::CheckpointSpec [every, keep_last, keep_best]
-        + keep_trials => ("checkpoint.keep.trials", ONLY_FOR_THE_LEADER);
+        + keep_trials => ("checkpoint.keep.trials", ONLY_FOR_THE_LEADER)
+        + keep_every => (KEEP_EVERY, Ignore("the leader counts what they upload"));
     spec::RetrySpec [attempts, lost];
     spec::TrackingSpec [experiment, tags, description, notify];
     spec::Build [command, product, platform];

@@ -39,6 +39,7 @@ pub async fn describe(
     manifest: &CheckpointManifest,
     trial: &TrialDocument,
 ) -> Result<ModelDescription, Error> {
+    let trial = &trial.at_step(document.step);
     let prepared = prepared(client, trial).await?;
     let dataset = dataset(client, trial).await;
     // JSON cannot store numbers that are not finite.
@@ -113,7 +114,10 @@ fn accepts(dataset: &DatasetManifest, prepared: &PreparedManifest) -> Vec<Accept
 }
 
 /// How the columns of the trial were converted into features.
-async fn prepared(
+///
+/// # Errors
+/// The fleet does not answer, or another version has written the trial's spec.
+pub async fn prepared(
     client: &Client,
     trial: &TrialDocument,
 ) -> Result<Option<PreparedManifest>, Error> {

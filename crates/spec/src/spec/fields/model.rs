@@ -67,6 +67,12 @@ pub(super) const NETWORK: FieldType = FieldType::Record(&[
     ("encoder", ENCODER),
 ]);
 
+const SOURCE: FieldType = FieldType::Record(&[
+    ("name", FieldType::Text),
+    ("layout", VALUES),
+    ("weights", VALUES),
+]);
+
 /// Options of custom models.
 pub(in super::super) const OPTIONS: &str = "model.options";
 const LAYER_WIDTH: FieldType = FieldType::int(1, 65_536);
@@ -89,6 +95,18 @@ pub(in super::super) const FIELDS: &[Field] = &[
     )
     .required()
     .searchable(),
+    Field::new(
+        "model.from",
+        FieldType::Text,
+        "a network from whose weights each trial starts: a checkpoint, a trial or sweep for its best checkpoint, a registered model, an exported file, or {inputs.NAME}; see continuing.md",
+        accessors!(continuation.from),
+    ),
+    Field::new(
+        "model.source",
+        SOURCE,
+        "the name and the files of that network; set when the spec is submitted, which replaces what the spec says",
+        accessors!(continuation.source),
+    ),
     Field::unsupported("model.argv").for_kinds(&["command"]),
     Field::new(
         "model.name",

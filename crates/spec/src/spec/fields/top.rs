@@ -187,6 +187,13 @@ pub(in super::super) const TAIL: &[Field] = &[
         accessors!(checkpoint.keep_best),
     ),
     Field::custom(
+        "checkpoint.keep.every",
+        FieldType::Or("none", &FieldType::int(1, 1_000_000)),
+        "also keep every Nth checkpoint that a trial saves, to go back to after a divergence; default: none",
+        |s| get(&s.checkpoint.keep_every?),
+        accessors!(checkpoint.keep_every).1,
+    ),
+    Field::custom(
         "checkpoint.keep.trials",
         FieldType::Or("all", &FieldType::int(1, 1_000_000)),
         "number of best trials that keep their checkpoints; default: all. Trials that can still continue, be copied or be confirmed keep theirs, too",
