@@ -89,7 +89,9 @@ pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<Datas
     };
 
     // The features of `data.join` are not among the columns yet.
-    if let Some(source) = source.filter(|_| file.join_settings().is_none()) {
+    if let Some(source) = source
+        && file.join_settings().is_none()
+    {
         source.check_columns(file, &summary.columns)?;
     }
     Ok(Some(summary))

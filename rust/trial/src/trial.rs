@@ -130,12 +130,18 @@ impl Trial {
             );
         }
 
+        let epochs = if plan.by_steps {
+            None
+        } else {
+            plan.epochs.or(plan.until_epoch)
+        };
+
         Ok(Trial {
             rank: rank.unwrap_or(0),
             workers,
             virtual_shards: virtual_shards.map_or(workers, NonZeroUsize::get),
             seed: number_from_env("BONFIRE_SEED")?.unwrap_or(plan.seed()),
-            epochs: plan.epochs.or(plan.until_epoch).filter(|_| !plan.by_steps),
+            epochs,
             resume,
             label: plan.trial,
             is_in_place: plan.in_place,

@@ -254,7 +254,7 @@ pub(super) async fn add_to(client: &Client, path: &Path, spec: &mut Spec) -> Res
         && !further.is_empty()
     {
         note(&format!(
-            "it starts without {} of checkpoint.files: to pass them too, name a folder that has all the files",
+            "the program starts without {} of checkpoint.files: to pass these too, name a folder that has all the files",
             further.join(", ")
         ));
     }

@@ -95,7 +95,9 @@ async fn count(
 fn with_columns_of(source: &Source, spec: &Spec, dataset: &DatasetManifest) -> Spec {
     let mut spec = spec.clone();
     let known: Vec<&str> = source.table_encodings().map(Encoding::column).collect();
-    if let Some(data) = spec.data.as_mut().filter(|_| !known.is_empty()) {
+    if let Some(data) = &mut spec.data
+        && !known.is_empty()
+    {
         let names = dataset.columns.iter().map(|column| column.name.as_str());
         data.drop
             .extend(names.filter(|name| !known.contains(name)).map(glob::escape));

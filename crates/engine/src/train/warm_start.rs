@@ -55,7 +55,8 @@ fn merge(
     for (name, tensor) in fresh.iter() {
         let values = match source.tensor(name) {
             Ok(old) => {
-                let rows = inputs.filter(|_| Some(name) == first_layer);
+                let is_first_layer = Some(name) == first_layer;
+                let rows = if is_first_layer { inputs } else { None };
                 grow(name, &old, tensor.shape(), rows)?
             }
             // The body of a pretrained model has come from its network.
