@@ -57,6 +57,12 @@ if [ "${1:-}" = hook ]; then
   exec "$(scripts/pytorch.sh)/bin/python" bench/hook.py
 fi
 
+if [ "${1:-}" = mlflow ]; then
+  # Further arguments are M3 or M4, and --pairs N.
+  use_binary
+  PYTHONPATH=tests exec scripts/python.sh bench/mlflow_sending.py "${@:2}"
+fi
+
 if [ "${1:-}" = store ]; then
   # Further arguments are --pairs N and --mb SIZE ....
   use_binary

@@ -80,6 +80,8 @@ optional ip iproute2 ''
 [ "$scope" = rust ] || scripts/python.sh -c ''
 if [ "$scope" = all ]; then
   BONFIRE_PYTHON=package scripts/python.sh -c ''
+  BONFIRE_PYTHON=tests/support/event_files scripts/python.sh -c ''
+  BONFIRE_PYTHON=tests/support/mlflow_server scripts/python.sh -c ''
   has chromium-browser || has google-chrome || optional chromium chromium ''
   optional tmux tmux tmux
   optional initdb postgresql postgresql

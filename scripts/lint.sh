@@ -14,13 +14,13 @@ ruff() {
   scripts/python.sh -m ruff check "$@"
 }
 for_programs=(crates/launch/python/*.py crates/program/src/start/environment)
-ruff tests bench/peers python examples/{fsdp,large-dataset,notebook,pipeline,pytorch,random-forest,scikit-learn,torchrun,transformers}
-ruff --config tests/pyproject.toml crates/engine/tests/autocast examples/spark bench/{burn_exchange,burn_trials,gpu_calls,hook,latency,pretrained,store,workers}.py package "${for_programs[@]}"
+ruff tests bench/peers python examples/{fsdp,large-dataset,notebook,pipeline,pytorch,random-forest,scikit-learn,torchrun,transformers,wandb}
+ruff --config tests/pyproject.toml crates/engine/tests/autocast examples/spark bench/{burn_exchange,burn_trials,gpu_calls,hook,latency,mlflow_sending,pretrained,store,workers}.py package "${for_programs[@]}"
 scripts/python.sh -m mypy --strict python/bonfire package "${for_programs[@]}"
 scripts/python.sh -m mypy --strict --ignore-missing-imports examples/fsdp examples/pipeline
 scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/peers
 MYPYPATH=tests scripts/python.sh -m mypy --strict bench/gpu_calls.py
-MYPYPATH=tests scripts/python.sh -m mypy --strict bench/{burn_exchange,burn_trials,hook,latency,store,workers}.py
+MYPYPATH=tests scripts/python.sh -m mypy --strict bench/{burn_exchange,burn_trials,hook,latency,mlflow_sending,store,workers}.py
 MYPYPATH=tests/soak/pretrained scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/pretrained.py
 
 # The C and C++ of the emulator. The package has no __main__.

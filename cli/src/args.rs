@@ -113,6 +113,9 @@ pub struct Global {
     /// The command changes nothing in its fleet.
     #[arg(skip)]
     pub only_reads: bool,
+    /// The MLflow server of a coordinator that the command starts for itself.
+    #[arg(skip)]
+    pub mlflow: Option<String>,
 }
 
 /// The default data directory.
@@ -311,6 +314,10 @@ pub struct Run {
     /// folder remembers it
     #[arg(long, value_name = "ADDRESS", value_parser = bonfire_coordinator::parse_store_address)]
     pub store: Option<String>,
+    /// Send sweeps to this MLflow server, such as http://HOST:5000. Credentials come from
+    /// MLFLOW_TRACKING_TOKEN, or MLFLOW_TRACKING_USERNAME and MLFLOW_TRACKING_PASSWORD
+    #[arg(long, value_name = "URL", value_parser = bonfire_coordinator::parse_mlflow_address)]
+    pub mlflow: Option<String>,
 }
 
 /// Settings of the local workers, if no fleet is given.

@@ -25,8 +25,8 @@ use tokio::runtime::Handle;
 
 use crate::args::{DATA, Global};
 use crate::connect::local::{
-    LocalCoordinator, Owner, RETRY_PAUSE, SHORT_COMMAND_MAX, SweepLock, Workers, has_workers,
-    is_listening, is_sweep_locked,
+    CommandSettings, LocalCoordinator, Owner, RETRY_PAUSE, SHORT_COMMAND_MAX, SweepLock, Workers,
+    has_workers, is_listening, is_sweep_locked,
 };
 use crate::output::{REPORTER, error};
 
@@ -57,7 +57,7 @@ pub struct Link {
     /// To whom the coordinator belonged when this command connected.
     owner: Owner,
     flags: String,
-    only_reads: bool,
+    settings: CommandSettings,
     /// The mark of the fleet's last restore when this command connected.
     restore: u32,
 }
@@ -107,8 +107,14 @@ impl Link {
         local: Local,
         location: Location,
     ) -> Result<Link, Error> {
+        if let Some(server) = &global.mlflow
+            && local.0.is_none()
+        {
+            check_mlflow_server(&fleet, server).await?;
+        }
+
         Ok(Link {
-            only_reads: global.only_reads,
+            settings: CommandSettings::of(global),
             restore: fleet.hello().await?.restore,
             owner: match &location {
                 Location::Remote { .. } => Owner::Fleet,
@@ -141,7 +147,7 @@ impl Link {
                 let text = format!("no fleet was ever started in {}", data.display());
                 return Err(Error::not_found(text).hint("run a sweep first (bonfire run SPEC), or name another fleet with --data DIR or --coordinator ADDR"));
             }
-            (fleet, local) = connect_or_start(&data, global.only_reads).await?;
+            (fleet, local) = connect_or_start(&data, &CommandSettings::of(global)).await?;
             location = Location::Directory(data);
         } else {
             let token = find_token(global)?;
@@ -171,7 +177,7 @@ impl Link {
             Location::Directory(data)
                 if may_open && ![self.owner, Owner::of(data)].contains(&Owner::Fleet) =>
             {
-                (self.client.fleet, self.local) = connect_or_start(data, self.only_reads).await?;
+                (self.client.fleet, self.local) = connect_or_start(data, &self.settings).await?;
             }
             Location::Directory(data) => {
                 let unreachable =
@@ -268,6 +274,11 @@ impl Link {
         matches!(&self.location, Location::Directory(data) if is_sweep_locked(data, sweep))
     }
 
+    /// Whether sending to an MLflow server may stop when this command ends.
+    pub fn awaits_mlflow(&self) -> bool {
+        self.local().is_some() || (self.settings.mlflow.is_some() && self.owner != Owner::Fleet)
+    }
+
     pub fn owner(&self) -> Owner {
         self.owner
     }
@@ -284,9 +295,32 @@ impl Link {
     }
 }
 
+/// Refuses `--mlflow` for a coordinator that already runs, unless it sends to the same server.
+async fn check_mlflow_server(fleet: &Fleet, server: &str) -> Result<(), Error> {
+    let document: FleetDocument = documents::get(fleet, documents::FLEET).await?;
+    let (state, hint) = match document.mlflow {
+        Some(own) if own == server => return Ok(()),
+        Some(own) => (
+            format!("sends to {own}"),
+            "leave out --mlflow to use that server",
+        ),
+        None => (
+            "has no MLflow server".to_owned(),
+            "start that coordinator with --mlflow, or wait until it has ended",
+        ),
+    };
+    let text = format!(
+        "--mlflow is for a coordinator that this command starts, but one is already running, and {state}"
+    );
+    Err(Error::invalid(text).hint(hint))
+}
+
 /// Connects to the running coordinator of a data directory, or starts one in this process. Waits if
 /// another short command is using the directory.
-async fn connect_or_start(data: &Path, only_reads: bool) -> Result<(Fleet, Local), Error> {
+async fn connect_or_start(
+    data: &Path,
+    settings: &CommandSettings,
+) -> Result<(Fleet, Local), Error> {
     let began = Instant::now();
     loop {
         let is_patient = began.elapsed() < SHORT_COMMAND_MAX;
@@ -296,7 +330,7 @@ async fn connect_or_start(data: &Path, only_reads: bool) -> Result<(Fleet, Local
             return Ok((fleet, Local(None)));
         }
 
-        let started = LocalCoordinator::for_command(data, None, only_reads).await;
+        let started = LocalCoordinator::for_command(data, None, settings).await;
         // The directory belongs to one of several coordinators. It runs, but they have no leader.
         let lacks_leader = started.is_err() && is_listening(data).await;
         let hint = match started {

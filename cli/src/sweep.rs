@@ -18,10 +18,12 @@ pub mod rehearse;
 pub mod resume;
 pub mod retry;
 pub mod run;
+mod send;
 pub mod sim;
 pub mod spec;
 pub mod suggest;
 mod survey;
+pub mod tensorboard;
 pub mod unfinished;
 pub mod validate;
 pub mod warm_start;
@@ -75,6 +77,7 @@ pub async fn run(global: &Global, command: &SweepCommand) -> Outcome {
         }
         SweepCommand::Delete(args) => control(global, &args.sweep, SweepAction::Delete).await,
         SweepCommand::Export(args) => export::sweep(global, args).await,
+        SweepCommand::Send(args) => send::run(global, &args.sweep).await,
         SweepCommand::Plot(args) => plot::sweep(global, args).await,
     }
 }
@@ -194,6 +197,12 @@ async fn show(global: &Global, selector: &str) -> Outcome {
         facts.push(("commit", revision(git)));
     }
 
+    facts.extend(
+        document
+            .mlflow
+            .as_ref()
+            .map(|mlflow| ("MLflow", send::state(mlflow))),
+    );
     facts.extend(document.step.iter().flat_map(pipeline::neighbours));
     for change in &document.history {
         let what = format!("{} by {}", change.what, change.by);
@@ -221,6 +230,12 @@ async fn show(global: &Global, selector: &str) -> Outcome {
 
     for warning in &document.warnings {
         print(&format!("\nwarning: {}", text::visible(&warning.line())));
+    }
+
+    if let Some(mlflow) = &document.mlflow {
+        for warning in send::warnings(&link, &document.sweep, mlflow) {
+            print(&format!("\nwarning: {warning}"));
+        }
     }
 
     if let Some(confirmation) = confirmation::describe(&document) {
@@ -352,6 +367,7 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
     let deployment = row.tags.get(DEPLOYMENT_TAG);
     let losses = match action {
         SweepAction::Pause => losses_of_pause(&link.fleet, sweep).await,
+        SweepAction::Delete => send::losses_of_deletion(&link, sweep).await,
         _ => Vec::new(),
     };
 

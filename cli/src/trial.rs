@@ -9,7 +9,6 @@ pub mod provenance;
 mod repeat;
 mod show;
 pub mod stacks;
-pub mod tensorboard;
 
 use bonfire_client::documents::{self, MetricPoint};
 use bonfire_client::sweep::own;
@@ -41,7 +40,7 @@ pub async fn run(global: &Global, command: &TrialCommand) -> Outcome {
         TrialCommand::Logs(args) => logs::logs(global, args).await,
         TrialCommand::Metrics(args) => metrics(global, args).await,
         TrialCommand::Plot(args) => plot::trial(global, args).await,
-        TrialCommand::Export(args) => tensorboard::export(global, args).await,
+        TrialCommand::Export(args) => crate::sweep::tensorboard::export_trial(global, args).await,
         TrialCommand::Stop(args) => stop(global, &args.trial).await,
         TrialCommand::Resume(args) => resume(global, args).await,
         TrialCommand::Fork(args) => fork(global, args).await,

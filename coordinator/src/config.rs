@@ -2,6 +2,7 @@
 
 pub(crate) mod data_dir;
 pub(crate) mod error;
+pub(crate) mod mlflow;
 pub(crate) mod pools;
 pub(crate) mod store;
 
@@ -73,6 +74,8 @@ pub struct CoordinatorConfig {
     pub token: Option<Token>,
     /// Where to report that workers and GPUs are taken out of service.
     pub notify: Notify,
+    /// The address of the MLflow server to which the leader sends sweeps.
+    pub mlflow: Option<String>,
     pub limits: Limits,
     pub queue: QueueConfig,
     /// The pools from which the leader requests workers.
@@ -240,6 +243,8 @@ pub enum ConfigError {
     Join { address: String, problem: String },
     #[error("configuration: notify: expected an address that begins with http:// or https://")]
     Notify,
+    #[error("configuration: mlflow: {0}")]
+    Mlflow(String),
     #[error("configuration: store: {0}")]
     Store(String),
     #[error(
@@ -275,6 +280,8 @@ struct ConfigFile {
     /// Empty if there is none.
     notify: String,
     notify_secret: String,
+    /// Empty if there is none.
+    mlflow: String,
     limits: Limits,
     queue: QueueConfig,
     pools: Vec<RawPool>,
@@ -295,6 +302,7 @@ impl Default for ConfigFile {
             join: Vec::new(),
             notify: String::new(),
             notify_secret: String::new(),
+            mlflow: String::new(),
             limits: Limits::default(),
             queue: QueueConfig::default(),
             pools: Vec::new(),
@@ -324,6 +332,7 @@ impl CoordinatorConfig {
             anew: false,
             token: None,
             notify: Notify::default(),
+            mlflow: None,
             pools: Vec::new(),
             limits: file.limits,
             queue: file.queue,
@@ -382,6 +391,7 @@ impl CoordinatorConfig {
             return Err(ConfigError::Notify);
         }
 
+        let mlflow = (!file.mlflow.is_empty()).then(|| mlflow::parse_mlflow_address(&file.mlflow));
         let store = (!file.store.is_empty()).then(|| parse_store_address(&file.store));
         if file
             .in_place
@@ -394,6 +404,7 @@ impl CoordinatorConfig {
         Ok(CoordinatorConfig {
             in_place: file.in_place,
             store: store.transpose().map_err(ConfigError::Store)?,
+            mlflow: mlflow.transpose().map_err(ConfigError::Mlflow)?,
             certificate_names: names,
             notify: Notify {
                 url: file.notify,

@@ -38,6 +38,7 @@ pub use backups::{Created, Gaps, Restored, create_backup, restore_backup};
 pub use blobs::store::store_of;
 pub use config::data_dir::{ADDRESS, RESTORING, discover};
 pub use config::error::{RunError, StartError};
+pub use config::mlflow::parse_mlflow_address;
 pub use config::pools::{PoolConfig, read_pool_file};
 pub use config::store::{StoreFault, parse_store_address};
 pub use config::{

@@ -20,6 +20,11 @@ pub fn parse() -> Result<Cli, clap::Error> {
     let source = matches.value_source("coordinator");
     cli.global.is_from_environment = source == Some(clap::parser::ValueSource::EnvVariable);
     cli.global.only_reads = super::reading::only_reads(&cli.command);
+    cli.global.mlflow = match &cli.command {
+        super::Command::Run(args) => args.mlflow.clone(),
+        super::Command::Sweep(super::SweepCommand::Send(args)) => args.mlflow.clone(),
+        _ => None,
+    };
     Ok(cli)
 }
 

@@ -16,6 +16,10 @@ pub struct Up {
     /// Port on 127.0.0.1; 0 selects a free port
     #[arg(long, default_value_t = 7400)]
     pub port: u16,
+    /// Send sweeps to this MLflow server, such as http://HOST:5000. Credentials come from
+    /// MLFLOW_TRACKING_TOKEN, or MLFLOW_TRACKING_USERNAME and MLFLOW_TRACKING_PASSWORD
+    #[arg(long, value_name = "URL", value_parser = bonfire_coordinator::parse_mlflow_address)]
+    pub mlflow: Option<String>,
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -70,6 +74,10 @@ pub struct Coordinator {
     /// process]
     #[arg(long, value_name = "TIME", value_parser = super::parse_duration)]
     pub worker_timeout: Option<std::time::Duration>,
+    /// Send sweeps to this MLflow server, such as http://HOST:5000. Credentials come from
+    /// MLFLOW_TRACKING_TOKEN, or MLFLOW_TRACKING_USERNAME and MLFLOW_TRACKING_PASSWORD
+    #[arg(long, value_name = "URL", value_parser = bonfire_coordinator::parse_mlflow_address)]
+    pub mlflow: Option<String>,
 }
 
 pub(super) fn parse_address(text: &str) -> Result<String, String> {

@@ -71,11 +71,17 @@ pub enum SweepCommand {
     /// Delete a finished sweep with its trials and checkpoints
     #[command(after_help = "Example:\n  bonfire sweep delete digits-k2f")]
     Delete(NamedSweep),
-    /// Export all trials with their parameters, values and final metrics to a file
+    /// Export all trials with their parameters, values and final metrics to a file, or for
+    /// TensorBoard
     #[command(
-        after_help = "Examples:\n  bonfire sweep export last trials.parquet\n  bonfire sweep export last curves.parquet --curves"
+        after_help = "Examples:\n  bonfire sweep export last trials.parquet\n  bonfire sweep export last curves.parquet --curves\n  bonfire sweep export last logs --format tensorboard"
     )]
     Export(ExportSweep),
+    /// Send a sweep to the MLflow server, also one that has ended, and wait until it has arrived
+    #[command(
+        after_help = "Examples:\n  bonfire sweep send digits-k2f\n  bonfire sweep send last --mlflow http://127.0.0.1:5000"
+    )]
+    Send(SendSweep),
     /// Plot a metric of all trials, in the terminal or as an SVG or PNG file
     #[command(
         after_help = "Examples:\n  bonfire sweep plot last\n  bonfire sweep plot last --key valid.loss -f curves.svg"
@@ -117,6 +123,15 @@ pub struct PlotSweep {
     /// Write a .svg or .png file instead
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct SendSweep {
+    /// Name of the sweep, a unique prefix of it, or `last`
+    pub sweep: String,
+    /// If no coordinator is running: the MLflow server, such as http://HOST:5000
+    #[arg(long, value_name = "URL", value_parser = bonfire_coordinator::parse_mlflow_address)]
+    pub mlflow: Option<String>,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -214,7 +229,7 @@ pub struct Cancel {
 pub struct ExportSweep {
     /// Name of the sweep, a unique prefix of it, or `last`
     pub sweep: String,
-    /// Output file: .csv, .parquet or .json
+    /// Output file: .csv, .parquet or .json; for tensorboard, a folder
     pub file: PathBuf,
     /// File format [default: from the extension]
     #[arg(long, value_enum)]
@@ -232,4 +247,5 @@ pub enum ExportFormat {
     Csv,
     Parquet,
     Json,
+    Tensorboard,
 }

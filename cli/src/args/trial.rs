@@ -39,7 +39,7 @@ pub enum TrialCommand {
         after_help = "Examples:\n  bonfire trial plot last/3 --key train.loss --key valid.loss\n  bonfire trial plot last/3 -f loss.png"
     )]
     Plot(PlotTrial),
-    /// Export the metrics of a trial for TensorBoard
+    /// Export the metrics and hyperparameters of a trial for TensorBoard
     #[command(
         after_help = "Example:\n  bonfire trial export digits-k2f/17 logs --format tensorboard"
     )]

@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::args::LocalArgs;
+use crate::args::{Global, LocalArgs};
 use crate::output::{note, warn};
 
 pub use self::sweep_lock::{SweepLock, is_sweep_locked};
@@ -129,6 +129,22 @@ fn max_wait(owner: Owner, is_listening: bool) -> Duration {
     }
 }
 
+/// What a command decides for the coordinator that it starts for itself.
+#[derive(Clone, Debug)]
+pub struct CommandSettings {
+    pub only_reads: bool,
+    pub mlflow: Option<String>,
+}
+
+impl CommandSettings {
+    pub fn of(global: &Global) -> CommandSettings {
+        CommandSettings {
+            only_reads: global.only_reads,
+            mlflow: global.mlflow.clone(),
+        }
+    }
+}
+
 /// A coordinator in this process.
 pub struct LocalCoordinator {
     running: RunningCoordinator,
@@ -147,12 +163,13 @@ impl LocalCoordinator {
     pub async fn for_command(
         data: &Path,
         store: Option<&str>,
-        only_reads: bool,
+        settings: &CommandSettings,
     ) -> Result<Option<LocalCoordinator>, Error> {
         let mut config = CoordinatorConfig::new(data);
         config.listen = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
         config.store = store.map(str::to_owned);
-        config.only_reads = only_reads;
+        config.only_reads = settings.only_reads;
+        config.mlflow.clone_from(&settings.mlflow);
         config.workers_gone = has_local_workers(data) == Some(false);
         if config.workers_gone {
             // This command may start fewer workers than the last one, so not every folder gets a

@@ -42,7 +42,7 @@ impl Link {
                 global.addresses().join(",")
             )));
         }
-        let coordinator = start(&data, pools, store)
+        let coordinator = start(&data, pools, store, global.mlflow.clone())
             .await?
             .ok_or_else(|| is_running(format!("another one uses {}", data.display())))?;
         let address = coordinator.address();
@@ -66,7 +66,8 @@ impl Link {
         self.local = Local(None);
         let began = Instant::now();
         while began.elapsed() < SHORT_COMMAND_MAX {
-            self.local = Local(start(&data, pools.clone(), None).await?);
+            self.local =
+                Local(start(&data, pools.clone(), None, self.settings.mlflow.clone()).await?);
             if let Some(local) = &self.local.0 {
                 let address = [local.address()];
                 self.client.fleet = client::connect(&address, local.token()).await?;
@@ -130,10 +131,12 @@ async fn start(
     data: &Path,
     pools: Vec<PoolConfig>,
     store: Option<&str>,
+    mlflow: Option<String>,
 ) -> Result<Option<LocalCoordinator>, Error> {
     let mut config = CoordinatorConfig::new(data);
     config.listen = address(data, &pools);
     config.pools = pools;
+    config.mlflow = mlflow;
     config.store = store.map(str::to_owned).or_else(|| store_of(data));
     let coordinator = LocalCoordinator::start_for_command(config).await?;
     if let Some(address) = coordinator.as_ref().map(LocalCoordinator::address) {

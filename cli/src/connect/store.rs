@@ -4,7 +4,7 @@ use bonfire_client::{Error, Location};
 use bonfire_coordinator::store_of;
 use bonfire_proto::client::Fleet;
 
-use super::local::{LocalCoordinator, is_listening};
+use super::local::{CommandSettings, LocalCoordinator, is_listening};
 use super::{IfMissing, Link, Local};
 use crate::args::Global;
 
@@ -40,7 +40,7 @@ impl Link {
         let started = if is_listening(&data).await {
             None
         } else {
-            LocalCoordinator::for_command(&data, Some(store), false).await?
+            LocalCoordinator::for_command(&data, Some(store), &CommandSettings::of(global)).await?
         };
         match started {
             Some(coordinator) => {

@@ -31,6 +31,7 @@ pub async fn up(global: &Global, args: &Up) -> Outcome {
     let data = global.data_dir();
     let mut config = CoordinatorConfig::new(&data);
     config.listen.set_port(args.port);
+    config.mlflow.clone_from(&args.mlflow);
     let coordinator = signals
         .run_unless_stopped(LocalCoordinator::start(config))
         .await?;
@@ -64,6 +65,7 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
         config.listen.set_port(port);
     }
 
+    config.mlflow = args.mlflow.clone().or(config.mlflow);
     config.insecure |= args.insecure;
     if !args.join.is_empty() {
         config.join.clone_from(&args.join);

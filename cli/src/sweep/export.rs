@@ -1,5 +1,5 @@
 //! `sweep export`: writes trials with their parameters, state, value, epochs and final metrics as a
-//! table.
+//! table, or as event files for TensorBoard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -10,6 +10,7 @@ use bonfire_data::{Cell, TableFormat, write_table};
 use bonfire_domain::view::{SweepDocument, TrialRow};
 use serde_json::json;
 
+use super::tensorboard;
 use crate::args::{ExportFormat, ExportSweep, Global};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
@@ -20,8 +21,21 @@ use crate::output::{notices, print_result};
 /// The last metrics of each trial.
 type Finals = Vec<BTreeMap<String, f64>>;
 
+/// What an export writes.
+#[derive(Debug, PartialEq)]
+enum Format {
+    Table(TableFormat),
+    Tensorboard,
+}
+
 pub async fn sweep(global: &Global, args: &ExportSweep) -> Outcome {
-    let format = choose_format(&args.file, args.format)?;
+    match choose_format(&args.file, args.format)? {
+        Format::Table(format) => table(global, args, format).await,
+        Format::Tensorboard => tensorboard::export_sweep(global, &args.sweep, &args.file).await,
+    }
+}
+
+async fn table(global: &Global, args: &ExportSweep, format: TableFormat) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let (name, mut columns, unit) = if args.curves {
         let (name, columns) = curves(&link, &args.sweep).await?;
@@ -47,7 +61,7 @@ pub async fn sweep(global: &Global, args: &ExportSweep) -> Outcome {
     })
 }
 
-fn choose_format(file: &Path, format: Option<ExportFormat>) -> Result<TableFormat, Error> {
+fn choose_format(file: &Path, format: Option<ExportFormat>) -> Result<Format, Error> {
     if file == Path::new("-") {
         let failure = Error::invalid("cannot export to standard output");
         return Err(failure.hint("name a file, such as trials.csv"));
@@ -58,9 +72,12 @@ fn choose_format(file: &Path, format: Option<ExportFormat>) -> Result<TableForma
         .unwrap_or_default()
         .to_ascii_lowercase();
     match (format, extension.as_str()) {
-        (Some(ExportFormat::Csv), _) | (None, "csv") => Ok(TableFormat::Csv),
-        (Some(ExportFormat::Parquet), _) | (None, "parquet") => Ok(TableFormat::Parquet),
-        (Some(ExportFormat::Json), _) | (None, "json") => Ok(TableFormat::Json),
+        (Some(ExportFormat::Csv), _) | (None, "csv") => Ok(Format::Table(TableFormat::Csv)),
+        (Some(ExportFormat::Parquet), _) | (None, "parquet") => {
+            Ok(Format::Table(TableFormat::Parquet))
+        }
+        (Some(ExportFormat::Json), _) | (None, "json") => Ok(Format::Table(TableFormat::Json)),
+        (Some(ExportFormat::Tensorboard), _) => Ok(Format::Tensorboard),
         (None, _) => {
             let text = format!("{}: its extension names no known format", file.display());
             Err(Error::invalid(text).hint("name it .csv, .parquet or .json, or add --format"))
@@ -318,11 +335,11 @@ mod tests {
     fn formats_come_from_the_extension() {
         assert_eq!(
             choose_format(Path::new("a.CSV"), None).unwrap(),
-            TableFormat::Csv
+            Format::Table(TableFormat::Csv)
         );
         assert_eq!(
             choose_format(Path::new("a"), Some(ExportFormat::Json)).unwrap(),
-            TableFormat::Json
+            Format::Table(TableFormat::Json)
         );
         assert_eq!(
             choose_format(Path::new("a.txt"), None).unwrap_err().kind,

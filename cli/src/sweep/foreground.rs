@@ -4,6 +4,7 @@
 mod fit;
 mod pools;
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -48,6 +49,8 @@ pub struct Foreground {
     pools: Option<PathBuf>,
     /// Log lines of a running trial, to be shown.
     log: Option<mpsc::Receiver<logs::PrintedLine>>,
+    /// The followed sweeps that are meant for an MLflow server.
+    for_mlflow: BTreeSet<String>,
 }
 
 /// What Ctrl-C does.
@@ -162,6 +165,7 @@ impl Foreground {
             workers: None,
             pools: pools.map(Path::to_owned),
             log: None,
+            for_mlflow: BTreeSet::new(),
         };
         let done = work(&mut front).await;
         front.shut_down().await;
@@ -299,6 +303,9 @@ impl Foreground {
                     document => {
                         let document = document?;
                         display.show_warnings(&document.warnings, true);
+                        if document.mlflow.is_some() {
+                            self.for_mlflow.insert(document.sweep.clone());
+                        }
                         return Ok(Ending { why, document });
                     }
                 }
@@ -456,6 +463,10 @@ impl Foreground {
                 () = self.signals.next() => {}
                 () = Foreground::wait_for_guests(&self.link) => {}
             }
+        }
+        if self.link.awaits_mlflow() {
+            let waits = !self.signals.is_sigterm();
+            super::send::finish(&self.link, &self.for_mlflow, waits, &mut self.signals).await;
         }
         drop(self.signals); // from now on, any signal ends the process at once
         if self.pools.is_some() {

@@ -108,6 +108,7 @@ pub async fn submit(global: &Global, args: &Submit) -> Outcome {
             resume: false,
             pool: None,
             store: None,
+            mlflow: None,
             console: Default::default(),
         };
         return run_files(global, &run, spec::read_work(&args.work)?).await;

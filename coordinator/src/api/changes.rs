@@ -20,6 +20,7 @@ use crate::api::deletion_guard;
 use crate::api::owners::{check_limits, find_checkpoint, find_sweep, find_trial};
 use crate::app::AppError;
 use crate::controllers::admission::admit;
+use crate::controllers::mlflow::SendError;
 
 /// How often a request plans its steps again at most. A plan becomes outdated if another request
 /// changes the spec, or if the parent of a fork replaces its last checkpoint.
@@ -33,6 +34,18 @@ pub(crate) async fn edit(
 ) -> Result<Changed, CommandError> {
     let id = find_sweep(context, sweep).await?;
     apply_steps(context, id, &[ChangeStep::Edit(settings)]).await
+}
+
+/// Has a sweep sent to the MLflow server, even if the sweep has ended. Returns the sweep's name.
+pub(crate) async fn send_to_mlflow(
+    context: &Context,
+    sweep: String,
+) -> Result<String, CommandError> {
+    let id = find_sweep(context, sweep).await?;
+    context.mlflow.send(id).await.map_err(|error| match error {
+        SendError::App(error) => error.into(),
+        error => CommandError::InvalidRequest(error.to_string()),
+    })
 }
 
 /// Performs an action without an edit. Returns the name of the sweep, of the trial, or of the new

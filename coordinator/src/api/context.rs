@@ -23,6 +23,7 @@ use crate::blobs::janitor::Janitor;
 use crate::blobs::places::InPlaceSources;
 use crate::config::Limits;
 use crate::config::store::StoreFault;
+use crate::controllers::mlflow::Mlflow;
 use crate::controllers::pools::PoolsHandle;
 use crate::controllers::replicas::Replicas;
 use crate::observe::clock::Clock;
@@ -46,6 +47,7 @@ pub(crate) struct Context {
     pub(crate) runs: Runs,
     pub(crate) pools: PoolsHandle,
     pub(crate) trial_runs: TrialRuns,
+    pub(crate) mlflow: Mlflow,
     pub(crate) stack_requests: StackRequests,
     /// The running servers of deployed models.
     pub(crate) replicas: Replicas,
@@ -167,6 +169,7 @@ impl Context {
             None => 0,
         };
 
+        let unsent_to_mlflow = self.mlflow.unsent_runs();
         let gauges = self.app.read(move |view| {
             let cluster = view.cluster;
             let sweeps_in = |state: SweepState| {
@@ -212,6 +215,7 @@ impl Context {
                     .leader
                     .map(|leader| machines(cluster, leader, view.time.now))
                     .unwrap_or_default(),
+                unsent_to_mlflow,
                 ready,
                 store_failing,
                 store_failures,

@@ -10,6 +10,7 @@
 //! | `/v1/sweeps/NAME/trials`, `/spec` | only its trials; its canonical spec |
 //! | `/v1/sweeps/NAME/metrics` | a list with the last value of each metric, for each trial |
 //! | `/v1/sweeps/NAME/curves` | a metric of all trials with fewer points; `?key=NAME`, by default the objective |
+//! | `/v1/sweeps/NAME/mlflow` | what the MLflow server still lacks of the sweep; `null` if the sweep is not sent |
 //! | `/v1/sweeps/NAME/importance` | how much each parameter matters |
 //! | `/v1/trials/NAME/17` | a trial; also `/logs`, `/why`, `/checkpoints`, `/stacks` |
 //! | `/v1/trials/NAME/17/system`, `/v1/sweeps/NAME/system` | mean and peak of each `system.` metric |
@@ -40,7 +41,7 @@ use std::collections::BTreeSet;
 use bonfire_domain::cluster::{Cluster, Sweep};
 use bonfire_domain::spec::{hidden_address, with_notify_address};
 use bonfire_domain::view::selector::{self, SelectError};
-use bonfire_domain::view::{self, FleetDocument, NodeDocument};
+use bonfire_domain::view::{self, FleetDocument, MlflowDocument, NodeDocument};
 use bonfire_domain::{SweepId, WallMs};
 use bonfire_proto::wire::{DOCUMENT_BYTES_MAX, Document};
 use bytes::Bytes;
@@ -143,14 +144,30 @@ async fn create_document(context: &Context, request: Request) -> Result<Document
                 Some(name) => context.app.snapshot_of(name).await?,
                 None => context.app.snapshot().await?,
             };
+            let mlflow = match &request {
+                Request::Sweep(name) | Request::SweepSample(name) | Request::SweepMlflow(name) => {
+                    let id = selector::sweep(&cluster, name)?;
+                    context.mlflow.document(&cluster, id).await
+                }
+                _ => None,
+            };
+
             let wall = context.clock.wall();
             // The caller is known only in the task of the request, not on the blocking thread.
             let user = user();
             let submitter = submitter();
             on_blocking_thread(move || {
                 let revision = cluster.applied().0;
-                create_from_state(&cluster, request, wall, &waiting_reasons, user, submitter)
-                    .map(|json| Document { json, revision })
+                create_from_state(
+                    &cluster,
+                    request,
+                    wall,
+                    &waiting_reasons,
+                    mlflow,
+                    user,
+                    submitter,
+                )
+                .map(|json| Document { json, revision })
             })
             .await
         }
@@ -176,6 +193,7 @@ fn create_from_state(
     request: Request,
     wall: WallMs,
     waiting_reasons: &WaitingReasons,
+    mlflow: Option<MlflowDocument>,
     user: Option<String>,
     submitter: Option<Submitter>,
 ) -> Result<Bytes, DocumentError> {
@@ -204,11 +222,13 @@ fn create_from_state(
                 &mut document.step,
             );
             waiting_reasons.add_epochs(id, &mut document.trials);
+            document.mlflow = mlflow;
             if is_sample && let Some(sweep) = cluster.sweep(id) {
                 view::keep_sample(&mut document.trials, sweep.spec.objective.goal);
             }
             encode(&document)
         }
+        Request::SweepMlflow(_) => encode(&mlflow),
         Request::SweepSummary(name) => {
             let id = selector::sweep(cluster, &name)?;
             let sweep = cluster.sweep(id).ok_or_else(|| deleted(&name))?;
@@ -302,6 +322,7 @@ pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, 
         None => BTreeSet::new(),
     };
     let conditions = Conditions::of(context);
+    let mlflow = context.mlflow.address().map(str::to_owned);
 
     let read = context.app.read(move |view| {
         let is_leading = view.leader.is_some();
@@ -326,6 +347,7 @@ pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, 
         let document = FleetDocument {
             leader: is_leading.then_some(own_id),
             term: view.term,
+            mlflow,
             nodes: nodes.into_iter().map(node).collect(),
             workers: view::workers(view.cluster, view.leader),
             lost: lost.unwrap_or_default(),

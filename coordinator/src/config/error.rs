@@ -16,6 +16,8 @@ pub enum StartError {
         data.display()
     )]
     Joined { data: PathBuf },
+    #[error("cannot prepare the connection to the MLflow server: {0}")]
+    Mlflow(String),
     #[error("cannot listen on {listen}: {source}")]
     Listen {
         listen: SocketAddr,

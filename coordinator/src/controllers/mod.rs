@@ -4,6 +4,7 @@ pub(crate) mod admission;
 pub(crate) mod deployments;
 pub(crate) mod holds;
 pub(crate) mod membership;
+pub(crate) mod mlflow;
 pub(crate) mod notifications;
 pub(crate) mod pools;
 pub(crate) mod replicas;

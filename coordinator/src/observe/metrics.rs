@@ -1,6 +1,7 @@
 //! Counters and gauges for Prometheus. All labels have a low cardinality.
 
 mod gpus;
+pub(crate) mod mlflow;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,6 +50,7 @@ pub(crate) struct Metrics {
     gpus_used: Family<UserLabel, Gauge<f64, AtomicU64>>,
     gpu_hours: Family<UserLabel, Counter<f64, AtomicU64>>,
     gpus: GpuGauges,
+    pub(crate) mlflow: mlflow::MlflowMetrics,
     ready: Gauge<i64>,
     store_failing: Gauge<i64>,
     store_failures: Counter,
@@ -112,6 +114,7 @@ pub(crate) struct GaugeValues {
     /// The use of GPUs, by user. `None` stands for the fleet's own token.
     pub(crate) gpus: BTreeMap<Option<String>, UserGpus>,
     pub(crate) machines: Vec<MachineDocument>,
+    pub(crate) unsent_to_mlflow: Vec<mlflow::UnsentRuns>,
     pub(crate) ready: bool,
     pub(crate) store_failing: bool,
     pub(crate) store_failures: u64,
@@ -214,6 +217,7 @@ impl Metrics {
                 "Hours for which the trials of a user have had a GPU",
             ),
             gpus: GpuGauges::new(to),
+            mlflow: mlflow::MlflowMetrics::new(to),
             drift: register(
                 to,
                 "model_drift",
@@ -275,6 +279,7 @@ impl Metrics {
         }
 
         self.gpus.set(&values.machines);
+        self.mlflow.set(&values.unsent_to_mlflow);
         self.ready.set(i64::from(values.ready));
         self.store_failing.set(i64::from(values.store_failing));
         let store_failures = self.store_failures.inner();

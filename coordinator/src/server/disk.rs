@@ -1,5 +1,7 @@
 //! Opens everything that a coordinator keeps in its data directory.
 
+use std::sync::Arc;
+
 use bonfire_consensus::{DiskLog, Recovered};
 use bonfire_proto::Token;
 use bonfire_store::LocalBlobs;
@@ -11,6 +13,7 @@ use crate::blobs::store::Attachment;
 use crate::config::CoordinatorConfig;
 use crate::config::data_dir::{DataDir, check_restore_finished};
 use crate::config::error::StartError;
+use crate::controllers::mlflow::Server;
 use crate::tracking::runs::Runs;
 
 /// The open parts of a data directory, without the log.
@@ -23,6 +26,8 @@ pub(crate) struct Disk {
     pub(crate) runs: Runs,
     /// The object store. If there is one, `blobs` only has segments of metrics.
     pub(crate) store: Option<Attachment>,
+    /// The MLflow server to which the leader sends sweeps.
+    pub(crate) mlflow: Option<Arc<Server>>,
 }
 
 impl Disk {
@@ -59,8 +64,15 @@ impl Disk {
 
         let blobs = LocalBlobs::open(&data.blobs())?;
         let runs = Runs::open(&data.runs())?;
+        let tokens = Tokens::watch(data.path(), token);
+        let mlflow = match &config.mlflow {
+            Some(address) => Some(Arc::new(Server::new(address, tokens.clone())?)),
+            None => None,
+        };
+
         Ok(Disk {
-            tokens: Tokens::watch(data.path(), token),
+            tokens,
+            mlflow,
             worker_token,
             data,
             encryption,

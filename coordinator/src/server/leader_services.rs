@@ -31,6 +31,7 @@ use crate::blobs::references::BlobUsers;
 use crate::blobs::store::{LeaseParts, Store};
 use crate::config::CoordinatorConfig;
 use crate::config::error::{RunError, StartError};
+use crate::controllers::mlflow::{Links, Mlflow, MlflowParts};
 use crate::controllers::pools::{self, PoolsHandle, PoolsParts};
 use crate::controllers::replicas::Replicas;
 use crate::controllers::retraining::Retrainer;
@@ -92,6 +93,7 @@ impl LeaderServices {
     /// The stored metrics cannot be read, or the object store belongs to another fleet.
     pub(crate) async fn open(parts: LeaderServicesParts<'_>) -> Result<LeaderServices, StartError> {
         let disk = parts.disk;
+        let links = Links::new(parts.config, parts.address, disk.encryption.is_some());
         let limits = &parts.config.limits;
         let mut store = None;
         if let Some(attachment) = disk.store.clone() {
@@ -162,7 +164,19 @@ impl LeaderServices {
             parts.nodes.is_some(),
         );
 
+        let mlflow = Mlflow::new(MlflowParts {
+            server: disk.mlflow.clone(),
+            app: parts.app.clone(),
+            tracker: tracker.clone(),
+            runs: disk.runs.clone(),
+            metrics: parts.metrics.clone(),
+            links,
+            leader_since: parts.clock.wall(),
+            restore_mark,
+        });
+
         let context = Context {
+            mlflow,
             pools,
             stack_requests: StackRequests::default(),
             replicas: Replicas::new(parts.clock.now().now.0),
@@ -347,7 +361,7 @@ impl LeaderServices {
     }
 }
 
-/// Starts the controllers for blobs, notifications, deployments and retrainings.
+/// Starts the controllers for blobs, notifications, MLflow, deployments and retrainings.
 fn spawn_controllers(
     context: &Context,
     messages: mpsc::UnboundedReceiver<LoopMessage>,
@@ -378,6 +392,7 @@ fn spawn_controllers(
         tokio::spawn(deletions),
         tokio::spawn(janitor.clone().delete_orphans(stop.clone())),
         tokio::spawn(notifications::run(app.clone(), stop.clone())),
+        tokio::spawn(context.mlflow.clone().run(stop.clone())),
         tokio::spawn(deployment_controller),
         tokio::spawn(retrainer.run(stop.clone())),
     ];

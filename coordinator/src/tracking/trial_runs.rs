@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::cluster::{Cluster, Sweep, Trial, TrialState};
-use bonfire_domain::view::{job_command, parameters_json, run_id, value_name};
-use bonfire_domain::{TrialId, WallMs};
+use bonfire_domain::view::{job_command, run_id, run_parameters, value_name};
+use bonfire_domain::{Digest, TrialId, WallMs};
 use bonfire_records::{Metric, Pair, RunsError, TrialRun, Write};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
@@ -46,14 +46,20 @@ struct Fingerprint {
     attempt: u32,
     epochs: u64,
     value_bits: Option<u64>,
+    /// The run's parameters follow from the sweep's spec and the trial's planned epochs.
+    spec: Digest,
+    planned_epochs: u32,
 }
 
-fn fingerprint(trial: &Trial) -> Fingerprint {
+/// - `spec`: the digest of the sweep's spec.
+fn fingerprint(sweep: &Sweep, spec: Digest, trial: &Trial) -> Fingerprint {
     Fingerprint {
         state: trial.state,
         attempt: trial.attempt.0,
         epochs: trial.epochs(),
         value_bits: trial.value.map(f64::to_bits),
+        spec,
+        planned_epochs: sweep.trained_spec_of(trial).train.epochs,
     }
 }
 
@@ -92,12 +98,13 @@ impl TrialRuns {
 
         let mut changed = Vec::new();
         for sweep in cluster.sweeps() {
+            let spec = Digest::of(sweep.spec_text.as_bytes());
             for trial in sweep.trials().iter() {
                 let id = TrialId {
                     sweep: sweep.id,
                     number: trial.number,
                 };
-                let fingerprint = fingerprint(trial);
+                let fingerprint = fingerprint(sweep, spec, trial);
                 if copied.trials.get(&id) != Some(&fingerprint) {
                     changed.push((id, fingerprint));
                 }
@@ -167,7 +174,11 @@ fn read_last_values(series: Series) -> Vec<(String, f64)> {
         .collect()
 }
 
-fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) -> TrialRun {
+pub(crate) fn trial_run(
+    sweep: &Sweep,
+    trial: &Trial,
+    mut last_values: Vec<(String, f64)>,
+) -> TrialRun {
     let label = sweep.label_of(trial.number);
     let time = |wall: WallMs| i64::try_from(wall.0).unwrap_or(i64::MAX);
     let first_attempt = trial.history.first();
@@ -205,14 +216,6 @@ fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) 
         ..Metric::default()
     };
 
-    let parameter = |(key, value): (String, serde_json::Value)| Pair {
-        key,
-        value: match value {
-            serde_json::Value::String(text) => text,
-            value => value.to_string(),
-        },
-    };
-
     TrialRun {
         id: run_id(&label),
         experiment: match sweep.spec.tracking.experiment.as_str() {
@@ -238,9 +241,9 @@ fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) 
         } else {
             None
         },
-        parameters: parameters_json(&trial.parameters)
+        parameters: run_parameters(sweep, trial)
             .into_iter()
-            .map(parameter)
+            .map(|(key, value)| Pair { key, value })
             .collect(),
         metrics: last_values.into_iter().map(metric).collect(),
     }

@@ -8,6 +8,7 @@ pub mod fault;
 pub mod gpu_time;
 pub mod hold;
 pub mod metric;
+pub mod mlflow;
 pub mod observation;
 pub mod origin;
 pub mod outputs;

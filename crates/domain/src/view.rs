@@ -9,8 +9,10 @@ mod external;
 mod fleet;
 mod holds;
 mod hours;
+mod hyperparameters;
 pub mod importance;
 mod machines;
+mod mlflow;
 mod objective;
 mod outline;
 mod provenance;
@@ -56,7 +58,9 @@ pub use fleet::{
 };
 pub use holds::{HoldKey, UnsavedDocument, notable_holds};
 pub use hours::{HoursDocument, UserHours, hours, parse_period};
+pub use hyperparameters::run_parameters;
 pub use machines::{GpuCell, GpuState, JobOnMachine, MachineDocument, machines};
+pub use mlflow::MlflowDocument;
 pub use objective::ObjectiveDocument;
 pub use outline::SpecOutline;
 pub use provenance::{
@@ -150,6 +154,9 @@ pub struct SweepDocument {
     /// The results of `search.confirm`, once the confirmation has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmation: Option<ConfirmationDocument>,
+    /// Set by the coordinator if the sweep is sent to an MLflow server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mlflow: Option<MlflowDocument>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -326,6 +333,7 @@ fn rungs(sweep: &Sweep) -> Vec<RungDocument> {
 pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocument> {
     let sweep = cluster.sweep(id)?;
     Some(SweepDocument {
+        mlflow: None,
         owner: sweep.owner().map(str::to_owned),
         waiting: sweep.waits_for_workers(),
         sweep: sweep.name.clone(),

@@ -53,4 +53,5 @@ pub use train::trainer::{
     AnyTrainer, BinnedRows, FusedPass, GradientTrainer, RoundTrainer, Saved, SavedPart,
     ShardGradient, Sink, Snapshot, StepReport, Trainer, TrainerConfig,
 };
+pub use train::unread::UnreadPasses;
 pub use train::warm_start::take_over;

@@ -3,6 +3,7 @@
 
 mod evaluate;
 pub(crate) mod loss_function;
+pub(crate) mod loss_terms;
 pub(crate) mod model_info;
 pub(crate) mod ranking;
 pub(crate) mod tally;

@@ -9,8 +9,10 @@ mod gpu;
 pub(crate) mod int8;
 mod local;
 mod model_step;
+mod pass_output;
 pub mod step;
 #[cfg(feature = "torch")]
 mod torch;
 pub(crate) mod trainer;
+pub(crate) mod unread;
 pub(crate) mod warm_start;

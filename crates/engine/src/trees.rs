@@ -112,12 +112,14 @@ impl RoundTrainer for Booster {
         self.forest.trees.extend(trees);
         Ok(StepReport {
             loss,
+            loss_weight: all.count as f64,
             grad_norm: (squares / all.count as f64).sqrt(),
             lr: self.settings.learning_rate,
             samples: all.count as u64,
             marks: all.marks,
             metrics: self.info.metrics_of(&tally),
             tally,
+            ..StepReport::default()
         })
     }
 }

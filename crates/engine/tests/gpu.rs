@@ -260,8 +260,9 @@ fn local_updates_are_similar_to_those_on_the_cpu_and_resume_exactly() {
     resumed.load(&saved(&mut *gpu)).unwrap();
     let before = values_read();
     round(&toy, &mut *gpu, 3, false);
-    // Once for each copy, with padding, and not in each step.
-    let values = gpu.parameters().next_multiple_of(1_024) + gpu.statistics();
+    // Once for each copy, with padding, and not in each step. The loss and the predicted class of
+    // each row come with the weights.
+    let values = gpu.parameters().next_multiple_of(1_024) + gpu.statistics() + 1 + 16;
     assert_eq!(values_read() - before, 2 * values as u64);
     round(&toy, &mut *resumed, 3, false);
     assert!(saved(&mut *resumed) == saved(&mut *gpu));
@@ -281,8 +282,8 @@ fn between_checkpoints_only_losses_and_metrics_are_read_from_the_gpu() {
     let without_report =
         [(0, 1), (1, 1), (2, 2)].map(|(step, shards)| values_read_in_step(step, shards, false));
     assert_eq!(without_report, [0; 3]);
-    // For each row the loss and an output per class; then the loss and the norm of the gradient.
-    assert_eq!(values_read_in_step(3, 1, true), 16 * (1 + 3) + 2);
+    // For each row the predicted class; then the loss and the norm of the gradient.
+    assert_eq!(values_read_in_step(3, 1, true), 16 + 2);
     let before = values_read();
     saved(&mut *trainer);
     assert!(values_read() - before >= 3 * trainer.parameters() as u64);

@@ -131,6 +131,11 @@ impl Trust {
         Ok(Trust { crls, ..self })
     }
 
+    #[must_use]
+    pub fn with_check(self, check: Check) -> Trust {
+        Trust { check, ..self }
+    }
+
     /// Uses only these versions of TLS.
     #[must_use]
     pub fn with_versions(self, versions: Vec<&'static SupportedProtocolVersion>) -> Trust {

@@ -125,6 +125,15 @@ class Sweep:
         """A DataFrame with all reported values: trial, key, step, epoch, value and time."""
         return self._export("--curves")
 
+    def hyperparameters(self, trial: int | None = None) -> dict[str, Any]:
+        """The parameters of a trial as trackers get them; for a built-in model, with all its settings.
+
+        Args:
+            trial: The number of a trial; by default the best one.
+        """
+        document = self._connection.read("trial", "show", self._trial(trial))
+        return {**document["parameters"], **document.get("hyperparameters", {})}
+
     def plot(
         self,
         kind: Literal["history", "curves", "importance"] = "history",

@@ -12,6 +12,7 @@ import pytest
 
 from pages import BLOCK, match_output, reading
 from support import needs
+from support.mlflow_servers import OFFLINE, server_python
 from support.paths import ROOT
 from support.waiting import wait_until
 
@@ -107,6 +108,19 @@ def test_a_model_is_trained_longer_forked_moved_and_started_on_new_rows(reader):
     reader.open("docs/guides/resume.md")
     reader.follow()
     assert "mlp" in document(reader, "trial show last")["provenance"]["source"]["started from"]
+
+
+def test_results_are_read_and_sent_to_other_trackers(reader):
+    shutil.copy(ROOT / "configs/data/digits.csv", reader.path())
+    reader.open("docs/guides/results.md")
+    variables = " ".join(f"{name}={value}" for name, value in OFFLINE.items())
+    server = reader.start(f"{variables} {server_python()} -m mlflow server --port 5000 --workers 1", "first")
+    reader.follow(until="--mlflow")
+    wait_until(lambda: "startup complete" in server.log.read_text(), process=server, details=server.log.read_text)
+    reader.follow()
+
+    assert document(reader, "sweep show last")["mlflow"]["complete"]
+    assert len(list(reader.path("logs").iterdir())) == 3
 
 
 def test_the_readme_tunes_a_function(reader):

@@ -16,7 +16,7 @@ FLAG = re.compile(r"(?<![\w-])--[a-z][a-z0-9-]*[a-z0-9](?![\w{-])")
 COMMANDS_OF = {
     "cli/src/apply.rs": ["validate"],
     "cli/src/args/sweep.rs": ["sweep submit"],
-    "cli/src/connect/": ["run", "up"],
+    "cli/src/connect": ["run", "up"],
     "cli/src/dataset": ["dataset add", "dataset diff"],
     "cli/src/fleet/hours.rs": ["queue"],
     "crates/domain/src/view/steps.rs": ["run"],

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from support.fleet import Fleet
+from support.waiting import wait_until
 
 
 class Project(Fleet):
@@ -40,6 +41,16 @@ class Project(Fleet):
     def sweep(self, *arguments: str, **keys: object) -> Any:
         """The trials of a spec that runs train.py."""
         return self.json("run", self.spec(command=[sys.executable, "train.py", *arguments], **keys))["trials"]
+
+    def model(self, **keys: object) -> str:
+        """The spec of a small built-in model."""
+        self.write("rows.csv", "x,y\n" + "".join(f"{row % 17},{row % 17 > 8}\n" for row in range(200)))
+        data = {"dataset": "./rows.csv", "label": "y"}
+        usual = {"data": data, "task": "classification", "model": {"kind": "mlp"}, "train": {"epochs": 2}}
+        return self.spec(**usual | keys)
+
+    def wait_for(self, trial: str) -> None:
+        wait_until(lambda: self.json("trial", "show", trial)["state"] == "completed", 60)
 
     def job(self, *arguments: str) -> str:
         return self.sweep(*arguments, files=["train.py"])[0]["trial"]

@@ -60,7 +60,8 @@ def test_members_copy_their_gradient_once_a_step_and_share_memory(machine, shard
     assert sorted(member.values("open")[0] for member in members) == ["GPU-0a", "GPU-1a"]
     for member in members:
         downloads = [one.values("download") for one in member.passes()[:passes]]
-        assert downloads == ([[]] * (shards_each - 1) + [[str(4 * (64 * 10 + 10))]]) * steps
+        # The same copy has the loss, and the predicted class of each of the member's 32 rows.
+        assert downloads == ([[]] * (shards_each - 1) + [[str(4 * (64 * 10 + 10 + 1 + 32))]]) * steps
     first, second = (arithmetic(machine, member.passes()[:passes]) for member in members)
     assert first == second and all(first)
     assert "2 of them exchange through shared memory" in machine.output("trial", "logs", "last")

@@ -19,16 +19,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::{DocumentError, Request, create_document, encode, failed, on_blocking_thread, parse};
 use crate::api::context::Context;
 use crate::app::AppError;
+use crate::tracking::ancestors::{Chain, chain};
 use crate::tracking::tracker::{Points, Series};
 
 /// The number of trials whose metrics are in one chunk.
 const TRIALS_PER_CHUNK: u32 = 1_000;
-/// Maximum length of a [`Chain`]: a trial and its ancestors.
-const CHAIN_MAX: usize = 64;
-
-/// A trial, followed by the ancestors from which it was forked. Each ancestor comes with the step
-/// of the fork: the ancestor's later metrics do not count for the trial.
-pub(super) type Chain = Vec<(TrialId, Option<u64>)>;
 
 /// The next chunk of a list; `None` at the end of the list.
 type NextChunk = Result<Option<Bytes>, DocumentError>;
@@ -287,21 +282,6 @@ async fn trial_metrics(
 pub(super) fn is_external(cluster: &Cluster, sweep: SweepId) -> bool {
     let sweep = cluster.sweep(sweep);
     sweep.is_some_and(|sweep| sweep.spec.is_external())
-}
-
-/// A trial and its ancestors.
-pub(super) fn chain(cluster: &Cluster, trial: TrialId) -> Chain {
-    let mut chain: Chain = vec![(trial, None)];
-    while chain.len() < CHAIN_MAX
-        && let Some(&(child, last_step)) = chain.last()
-    {
-        let Some((number, step)) = cluster.trial(child).and_then(|trial| trial.parent) else {
-            break;
-        };
-        let last_step = last_step.map_or(step, |last_step: u64| last_step.min(step));
-        chain.push((TrialId { number, ..child }, Some(last_step)));
-    }
-    chain
 }
 
 /// Opens the metrics of a trial. If `keys` is not empty, selects only the metrics with these names.

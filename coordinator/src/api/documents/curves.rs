@@ -14,10 +14,11 @@ use bonfire_proto::wire::Document;
 use serde::Serialize;
 use serde_json::json;
 
-use super::chunks::{Chain, chain, find_series, is_external};
+use super::chunks::{find_series, is_external};
 use super::thinning::downsample;
 use super::{DocumentError, encode, failed, on_blocking_thread};
 use crate::api::context::Context;
+use crate::tracking::ancestors::{Chain, chain};
 use crate::tracking::tracker::{Points, Series};
 
 /// Maximum number of points in the document, for all trials together.

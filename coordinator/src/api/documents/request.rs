@@ -17,6 +17,7 @@ pub(super) enum Request {
     SweepSummary(String),
     SweepTrials(String),
     SweepSpec(String),
+    SweepMlflow(String),
     SweepNext {
         name: String,
         count: u32,
@@ -69,6 +70,7 @@ impl Request {
             | Request::SweepSummary(name)
             | Request::SweepTrials(name)
             | Request::SweepSpec(name)
+            | Request::SweepMlflow(name)
             | Request::SweepNext { name, .. } => Some(name),
             Request::TrialCheckpoints(text) | Request::Checkpoint { text, .. } => {
                 Some(sweep_of_trial(text))
@@ -111,6 +113,7 @@ pub(super) fn parse(path: &str) -> Result<Request, DocumentError> {
             count: parse_count(query)?,
         },
         ["sweeps", name, "spec"] => Request::SweepSpec((*name).to_owned()),
+        ["sweeps", name, "mlflow"] => Request::SweepMlflow((*name).to_owned()),
         ["sweeps", name, "metrics"] => Request::SweepMetrics((*name).to_owned()),
         ["sweeps", name, "curves"] | ["sweeps", name, "sample", "curves"] => Request::SweepCurves {
             is_sample: parts[2] == "sample",

@@ -9,10 +9,11 @@ use rusqlite::Connection;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::chunks::{chain, find_series, is_external};
+use super::chunks::{find_series, is_external};
 use super::thinning::downsample;
 use super::{DocumentError, failed, on_blocking_thread, sweep_of_trial};
 use crate::api::context::Context;
+use crate::tracking::ancestors::chain;
 use crate::tracking::tracker::Points;
 
 /// The approximate number of points in all curves of a document together.

@@ -20,6 +20,7 @@ pub(super) async fn resolve(
         | Request::SweepSummary(name)
         | Request::SweepTrials(name)
         | Request::SweepSpec(name)
+        | Request::SweepMlflow(name)
         | Request::SweepNext { name, .. }
         | Request::SweepMetrics(name)
         | Request::SweepSample(name)

@@ -1,4 +1,4 @@
-//! `POST /v1/sweeps/NAME/ask`, `/edit`, `/pause`, `/resume` and `/cancel`, and
+//! `POST /v1/sweeps/NAME/ask`, `/edit`, `/pause`, `/resume`, `/cancel` and `/send`, and
 //! `POST /v1/trials/NAME/NUMBER/tell`. Requests and responses are JSON.
 //!
 //! `ask` and `tell` are for external trials, which a client runs by itself.
@@ -39,6 +39,7 @@ enum Action {
     Ask(String),
     Tell(String),
     Edit(String),
+    Send(String),
     Control(String, SweepAction),
 }
 
@@ -47,6 +48,7 @@ fn parse(path: &str) -> Option<Action> {
     match parts.as_slice() {
         ["sweeps", name, "ask"] => Some(Action::Ask((*name).to_owned())),
         ["sweeps", name, "edit"] => Some(Action::Edit((*name).to_owned())),
+        ["sweeps", name, "send"] => Some(Action::Send((*name).to_owned())),
         ["sweeps", name, action] => {
             let action = match *action {
                 "pause" => SweepAction::Pause,
@@ -67,6 +69,9 @@ pub(super) async fn post(State(context): State<Context>, uri: Uri, body: Bytes) 
         Some(Action::Ask(sweep)) => ask(&context, sweep, &body).await.map(json_response),
         Some(Action::Tell(trial)) => tell(&context, trial, &body).await.map(json_response),
         Some(Action::Edit(sweep)) => edit(&context, sweep, &body).await.map(json_response),
+        Some(Action::Send(sweep)) => changes::send_to_mlflow(&context, sweep)
+            .await
+            .map(|name| json_response(json!({ "sweep": name }))),
         Some(Action::Control(sweep, action)) => {
             let action = wire::Action::Sweep(ControlSweep { sweep, action });
             changes::act(&context, action)

@@ -17,7 +17,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::admission::{Admitted, Notices, Stage, fit};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::origin::Origin;
-use bonfire_domain::spec::{Problem, Spec, TEXT_BYTES_MAX, check, place};
+use bonfire_domain::spec::{Problem, Spec, SpecText, TEXT_BYTES_MAX, check, place};
 use bonfire_proto::bodies::Submitted;
 use bonfire_proto::wire::Submit;
 use http::{HeaderMap, StatusCode, header};
@@ -207,6 +207,11 @@ fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Submission, SubmitEr
             problems.push(Problem::at_path("files", message));
         }
         _ => {}
+    }
+
+    if let Some(written) = SpecText::of(&text, &[]) {
+        let keys = written.keys_without_effect(&spec);
+        notices.warnings.extend(keys.iter().map(Problem::to_string));
     }
 
     Ok(Submission {

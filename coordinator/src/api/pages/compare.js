@@ -41,7 +41,10 @@ function factRows(runs, group) {
   const isKnown = ({ provenance: all }) => all[group] && !(group === "variables" && all.hidden);
   const facts = runs.map((run) => (group === "params" ? run.params : isKnown(run) && new Map(Object.entries(run.provenance[group]))));
   const known = facts.filter(Boolean);
+  // The run of a built-in model has its settings and its dataset as parameters.
+  const isParameter = (key) => runs.every((run, index) => !facts[index] || !facts[index].has(key) || run.params.has(key));
   return distinct(known.flatMap((one) => [...one.keys()]))
+    .filter((key) => !(["settings", "data"].includes(group) && isParameter(key)))
     .sort(byName)
     .map((key) => [[key, facts.map((one) => one && one.get(key))], distinct(known.map((one) => one.get(key))).length > 1]);
 }

@@ -71,10 +71,15 @@ function orderText() {
 function defaultColumns(runs, objective) {
   const keysOf = (kind) => distinct(runs.flatMap((run) => [...run[kind].keys()]));
   const metrics = byInterest(keysOf("metrics"), objective).filter((key) => key === objective || !isTechnical(key));
-  const differs = (key) => distinct(runs.map((run) => run.params.get(key)).filter((value) => value !== undefined)).length > 1;
-  const params = keysOf("params").sort(byName);
+  // A parameter that only some kinds of models have is no difference, but a parent is.
+  const valuesOf = (key) => runs.map((run) => run.params.get(key)).filter((value) => value !== undefined || key === "parent");
+  const differing = keysOf("params").filter((key) => distinct(valuesOf(key)).length > 1);
+  // A list such as model.hidden only repeats its searched entries.
+  const params = differing.filter((key) => !differing.some((other) => other.startsWith(`${key}[`)));
+  // If nothing differs, logged runs show their parameters. Trials would show arbitrary settings.
+  const logged = distinct(runs.filter((run) => !run.tags.has("bonfire.trial")).flatMap((run) => [...run.params.keys()]));
   const ids = (kind, keys) => keys.map((key) => `${kind}.${key}`);
-  return [...ids("metrics", metrics), ...ids("params", params.some(differs) ? params.filter(differs) : params)];
+  return [...ids("metrics", metrics), ...ids("params", (params.length > 0 ? params : logged).sort(byName))];
 }
 
 function filterForm() {

@@ -3,7 +3,7 @@
 import { maySubmit } from "./caller.js";
 import { act, choices, h } from "./dom.js";
 import { fileCards } from "./files.js";
-import { bytes, number, text } from "./format.js";
+import { bytes, count, number, text } from "./format.js";
 import { metricsView, readCurves, resourcesView } from "./metrics.js";
 import { notesCard } from "./notes.js";
 import {
@@ -164,7 +164,10 @@ export function trialPage(sweepName, wanted) {
       ["Exact", !trial.exact && "no: the hardware, the version, the virtual shards or the rows changed after it began"],
     ]);
     const searched = Object.entries(trial.parameters).map(([name, value]) => [name, text(value)]);
-    const parameters = [...new Map([...(related?.run.params ?? []), ...searched])];
+    // A built-in model has dozens of settings besides the searched ones, so those settings are folded.
+    const isSetting = ([name]) => name in (trial.hyperparameters ?? {}) && !(name in trial.parameters);
+    const all = [...new Map([...(related?.run.params ?? []), ...searched])];
+    const [parameters, settings] = [all.filter((one) => !isSetting(one)), all.filter(isSetting)];
     const kind = sweep.averages ? "Mean" : ({ last: "Last", mean: "Mean" }[sweep.objective.value] ?? "Best");
     const hasEpochs = trial.steps === undefined;
     const checkpointColumns = CHECKPOINT_COLUMNS.filter(({ name }) => name !== (hasEpochs ? "Step" : "Epoch"));
@@ -184,7 +187,11 @@ export function trialPage(sweepName, wanted) {
     const side = [
       card("About", about),
       related && relatedCards(related),
-      parameters.length > 0 && card("Parameters", facts(parameters)),
+      all.length > 0 &&
+        card("Parameters", [
+          parameters.length > 0 && facts(parameters),
+          settings.length > 0 && fold("settings", count(settings.length, "setting"), () => facts(settings)),
+        ]),
       card("What made it", [
         provenanceView(provenance),
         trial.files && !provenance.no_files && filesView(trial),

@@ -247,6 +247,15 @@ impl Index {
         }
     }
 
+    /// How many batches each trial has reported: the trials of one sweep, or of all sweeps.
+    pub(super) fn count_batches(&self, sweep: Option<SweepId>) -> Vec<(TrialId, u64)> {
+        self.watermarks
+            .iter()
+            .filter(|(trial, _)| sweep.is_none_or(|sweep| trial.sweep == sweep))
+            .map(|(trial, marks)| (*trial, marks.iter().map(|mark| mark.sequence).sum()))
+            .collect()
+    }
+
     /// The reports of a trial. Does not read segments.
     pub(super) fn find(&self, trial: TrialId) -> Series {
         let Some(starts) = self.watermarks.get(&trial) else {

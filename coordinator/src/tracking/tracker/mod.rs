@@ -52,6 +52,11 @@ pub(crate) enum TrackerRequest {
         trials: Vec<TrialId>,
         reply: oneshot::Sender<Vec<Series>>,
     },
+    /// Counts the stored batches of each trial: of one sweep, or of all sweeps.
+    CountBatches {
+        sweep: Option<SweepId>,
+        reply: oneshot::Sender<Vec<(TrialId, u64)>>,
+    },
     /// Says whether the segment of a journal was added to the Raft log.
     SegmentLogged {
         journal: u64,
@@ -136,6 +141,17 @@ impl Tracker {
     pub(crate) async fn find(&self, trials: Vec<TrialId>) -> Result<Vec<Series>, TrackerGone> {
         let (reply, answer) = oneshot::channel();
         self.send(TrackerRequest::Find { trials, reply }).await?;
+        answer.await.map_err(|_| TrackerGone)
+    }
+
+    /// See [`TrackerRequest::CountBatches`].
+    pub(crate) async fn count_batches(
+        &self,
+        sweep: Option<SweepId>,
+    ) -> Result<Vec<(TrialId, u64)>, TrackerGone> {
+        let (reply, answer) = oneshot::channel();
+        self.send(TrackerRequest::CountBatches { sweep, reply })
+            .await?;
         answer.await.map_err(|_| TrackerGone)
     }
 

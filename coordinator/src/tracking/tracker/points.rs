@@ -109,13 +109,7 @@ impl Points {
         let mut points = Points::default();
         for (series, last_step) in chain {
             let ancestor = points.ancestors.len();
-            // If several workers run an attempt, only the first member reports points.
-            let starts = series
-                .starts
-                .iter()
-                .filter(|start| start.attempt.member() == 0)
-                .map(|start| (start.attempt, start.from_step))
-                .collect();
+            let starts = series.first_steps();
             points.ancestors.push(Ancestor { starts, last_step });
 
             let Some(trial) = series.trial else { continue };
@@ -170,6 +164,14 @@ impl Points {
             .filter(|(key, _)| !is_system(key))
             .map(|(key, last)| (key.as_str(), last.value))
             .collect()
+    }
+
+    /// The last step of each metric, except the `system.` metrics.
+    pub(crate) fn last_steps(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.last
+            .iter()
+            .filter(|(key, _)| !is_system(key))
+            .map(|(key, last)| (key.as_str(), last.step))
     }
 
     /// The next points, ordered by metric and step; empty at the end. Blocks on the disk.

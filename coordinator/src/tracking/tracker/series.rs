@@ -70,6 +70,16 @@ impl LogRange {
 }
 
 impl Series {
+    /// The step at which each attempt started. If several workers run an attempt, only the first
+    /// member reports points.
+    pub(crate) fn first_steps(&self) -> Vec<(Attempt, u64)> {
+        self.starts
+            .iter()
+            .filter(|start| start.attempt.member() == 0)
+            .map(|start| (start.attempt, start.from_step))
+            .collect()
+    }
+
     /// Reads log lines, in the order of their attempts. Blocks on the disk, but only loads segments
     /// with wanted lines, so a client that follows a long log does not cause old lines to be read
     /// again.

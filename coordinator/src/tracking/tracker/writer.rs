@@ -116,6 +116,9 @@ impl TrackerWriter {
                 let series = trials.into_iter().map(|trial| self.index.find(trial));
                 drop(reply.send(series.collect()));
             }
+            TrackerRequest::CountBatches { sweep, reply } => {
+                drop(reply.send(self.index.count_batches(sweep)));
+            }
             TrackerRequest::SegmentLogged { journal, result } => {
                 self.is_sealing = false;
                 match result {

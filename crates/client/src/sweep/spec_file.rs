@@ -255,10 +255,15 @@ impl SpecFile {
     pub fn warnings(&self) -> Vec<(Option<Problem>, String)> {
         let mut problems = warnings(&self.spec);
         problems.extend(argument_warnings(&self.spec));
+        if let Some(written) = self.written() {
+            problems.extend(written.keys_without_effect(&self.spec));
+        }
         place(&mut problems, &self.text);
         let text = String::from_utf8_lossy(&self.text);
         let in_fields = problems.into_iter().map(|problem| {
-            let rendered = problem.render(&self.path.display().to_string(), &text);
+            // The line with `env` may have a secret.
+            let source = if problem.path == "env" { "" } else { &text };
+            let rendered = problem.render(&self.path.display().to_string(), source);
             (Some(problem), rendered.trim_end().to_owned())
         });
         let others = program::warnings(self).into_iter();

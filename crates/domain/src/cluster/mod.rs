@@ -223,6 +223,7 @@ impl Cluster {
             Command::StartAttempt { id, slot, at } => self.start_adjacent(id, &[slot], at),
             Command::StartGroup { id, slots, at } => self.start_adjacent(id, &slots, at),
             Command::StartScattered { id, places, at } => self.start_scattered(id, &places, at),
+            Command::RecordMlflow { sweep, record } => self.record_mlflow(sweep, record),
             Command::StopClock { sweep, at } => self.stop_clock(sweep, at),
             Command::By { command, .. } => Ok(self.apply_one(index, *command)),
             Command::JoinAttempt { id, slot, .. } => self.join_attempt(id, slot),

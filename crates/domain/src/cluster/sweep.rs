@@ -13,6 +13,7 @@ pub(super) mod diagnostics;
 pub(super) mod edit;
 pub(super) mod edit_history;
 pub(super) mod extension;
+pub(super) mod mlflow;
 pub(super) mod owners;
 pub(super) mod packages;
 pub(super) mod program;

@@ -390,6 +390,11 @@ pub enum Command {
         epochs: Option<u32>,
         at: WallMs,
     },
+    /// Records that a sweep is meant for an MLflow server, or that the server has all of it.
+    RecordMlflow {
+        sweep: SweepId,
+        record: crate::model::mlflow::MlflowRecord,
+    },
 }
 
 /// The fields of [`Command::SubmitSweep`] for a step of a pipeline.

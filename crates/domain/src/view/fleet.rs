@@ -60,6 +60,9 @@ pub struct FleetDocument {
     pub term: u64,
     pub nodes: Vec<NodeDocument>,
     pub workers: Vec<WorkerDocument>,
+    /// The MLflow server to which the leader sends sweeps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mlflow: Option<String>,
     /// Workers that were lost recently, and have not come back.
     #[serde(default)]
     pub lost: Vec<WorkerDocument>,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::hyperparameters::hyperparameters;
 use super::{
     ArtifactDocument, AttemptDocument, StageDocument, TrialRow, artifacts_of, attempts, stages,
     time_text, trial_row,
@@ -38,6 +39,10 @@ pub struct TrialDocument {
     pub checkpoints: Vec<CheckpointDocument>,
     /// The spec with the trial's parameters filled in.
     pub spec: serde_json::Value,
+    /// What trackers show: `parameters`, and for a built-in model also its other settings. Older
+    /// coordinators send none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hyperparameters: BTreeMap<String, serde_json::Value>,
     /// How the trial was trained, if its plan has changed. `spec` is that of the last stage.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stages: Vec<StageDocument>,
@@ -107,6 +112,7 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
         spec: spec.map_or(serde_json::Value::Null, |spec| {
             shown_spec(sweep, &trial, spec)
         }),
+        hyperparameters: hyperparameters(sweep, &trial),
         stages: stages::documents(sweep, &trial),
         dataset: sweep.dataset.map(|version| version.hex()),
         command: attempts::last_command(sweep, &trial),

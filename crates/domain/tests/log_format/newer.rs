@@ -234,6 +234,19 @@ pub fn examples() -> Vec<(&'static str, Command)> {
                 at,
             },
         ),
+        (
+            "record-mlflow",
+            Command::RecordMlflow {
+                sweep,
+                record: bonfire_domain::model::mlflow::MlflowRecord {
+                    server: "https://mlflow.example.org".to_owned(),
+                    run: Some("a".to_owned()),
+                    page: Some("https://mlflow.example.org/#/experiments/1/runs/a".to_owned()),
+                    sent: Some(digest),
+                    refused: vec!["a name".to_owned()],
+                },
+            },
+        ),
     ]
 }
 

@@ -60,4 +60,4 @@ pub(crate) use relu::relu_of_sum;
 pub(crate) use scale::scale_columns;
 pub use softmax::log_softmax;
 pub(crate) use softmax::softmax;
-pub(crate) use vector::vectorized;
+pub(crate) use vector::{argmax, vectorized};

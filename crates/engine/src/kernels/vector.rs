@@ -195,6 +195,53 @@ pub(super) fn maximum(values: &[f32]) -> f32 {
     fold([values; 2], f32::NEG_INFINITY, step, larger)
 }
 
+/// The index of the largest value, or of the first one if there is a tie.
+#[inline(always)]
+pub(crate) fn argmax(values: &[f32]) -> usize {
+    if values.len() < 2 * LANES {
+        return argmax_of_few(values);
+    }
+    vectorized(
+        #[inline(always)]
+        || {
+            // The compiler turns a maximum or minimum into vector instructions only for integers.
+            let mut largest = i32::MIN;
+            for value in values {
+                largest = largest.max(rank(*value));
+            }
+            let mut first = u32::MAX;
+            for (index, value) in (0..values.len() as u32).zip(values) {
+                let is_largest = rank(*value) == largest;
+                first = first.min(if is_largest { index } else { u32::MAX });
+            }
+            first as usize
+        },
+    )
+}
+
+/// An integer that is ordered like the number. Both zeros have the same rank.
+#[inline(always)]
+fn rank(value: f32) -> i32 {
+    let bits = value.to_bits().cast_signed();
+    if bits < 0 {
+        i32::MIN.wrapping_sub(bits)
+    } else {
+        bits
+    }
+}
+
+/// Has no branch that depends on the values, since the processor could not predict it.
+#[inline(always)]
+fn argmax_of_few(values: &[f32]) -> usize {
+    let mut best = 0;
+    let mut largest = values.first().copied().unwrap_or_default();
+    for (index, value) in (1..values.len()).zip(values.iter().skip(1)) {
+        best = std::hint::select_unpredictable(*value > largest, index, best);
+        largest = larger(largest, *value);
+    }
+    best
+}
+
 /// Like `f32::max`, in one instruction.
 #[inline(always)]
 fn larger(a: f32, b: f32) -> f32 {
@@ -227,6 +274,18 @@ pub(super) fn exp(x: f32) -> f32 {
     }
     let scale = f32::from_bits(shifted.to_bits().wrapping_add(127) << 23);
     if x < -64.0 { 0.0 } else { series * scale }
+}
+
+#[test]
+fn argmax_finds_the_first_of_the_largest_values() {
+    for length in 1..70 {
+        for first in 0..length {
+            let mut values: Vec<f32> = (0..length).map(|i| (i as f32).sin() - 3.0).collect();
+            values[first] = -1.0;
+            values[(first + 17).min(length - 1)] = -1.0;
+            assert_eq!(argmax(&values), first, "{length} values");
+        }
+    }
 }
 
 #[test]

@@ -7,8 +7,8 @@ use bonfire_spec::dataset::{InputShape, OutputShape, VOCABULARY};
 use bonfire_spec::spec::{ClassWeights, LossSpec};
 use burn::tensor::{Device, Int, Tensor, TensorData};
 
-use crate::device::ordered::sum;
 use crate::kernels::{log_softmax, softmax};
+use crate::metrics::loss_terms::LossTerms;
 use crate::numbers::shapes::{check_ids, check_length};
 
 /// The loss to minimise.
@@ -85,6 +85,14 @@ impl LossFunction {
         }
     }
 
+    /// Number of targets in a row.
+    pub fn targets_per_row(&self) -> usize {
+        match self {
+            LossFunction::NextByte { context } => *context,
+            _ => 1,
+        }
+    }
+
     /// Checks that the targets of a batch fit this loss function.
     ///
     /// # Errors
@@ -142,9 +150,22 @@ impl LossFunction {
         batch_target: &BatchTarget,
         of_rows: &[f32],
     ) -> Tensor<1> {
+        self.terms(output, target, batch_target, of_rows).total()
+    }
+
+    /// What [`LossFunction::loss`] adds up.
+    pub fn terms(
+        &self,
+        output: Tensor<2>,
+        target: Target,
+        batch_target: &BatchTarget,
+        of_rows: &[f32],
+    ) -> LossTerms {
         let device = output.device();
         let ids = match target {
-            Target::Values(values) => return sum(weighted((output - values).square(), of_rows)),
+            Target::Values(values) => {
+                return LossTerms::SquaredErrors(weighted((output - values).square(), of_rows));
+            }
             Target::Ids(ids) => ids,
         };
         let log_p = weighted(log_softmax(output), of_rows);
@@ -155,21 +176,25 @@ impl LossFunction {
             ..
         } = self
         else {
-            return sum(log_p.gather(1, ids)).neg();
+            return LossTerms::LogProbabilities(log_p.gather(1, ids));
         };
         let mut target_log_p = log_p.clone().gather(1, ids);
         if let (Some(weights), BatchTarget::Classes(ids)) = (weights, batch_target) {
             target_log_p = target_log_p * column(weights_of(weights, ids).collect(), &device);
         }
-        let loss = sum(target_log_p).neg();
         if *smoothing == 0.0 {
-            return loss;
+            return LossTerms::LogProbabilities(target_log_p);
         }
         let all_log_p = match weights {
             Some(weights) => log_p * column(weights.clone(), &device).transpose(),
             None => log_p,
         };
-        loss * (1.0 - smoothing) - sum(all_log_p) * (smoothing / *classes as f64)
+        LossTerms::Smoothed {
+            target_log_p,
+            all_log_p,
+            smoothing: *smoothing,
+            classes: *classes,
+        }
     }
 
     /// The gradient of [`LossFunction::loss`] with respect to `output`, without sample weights. On
@@ -248,6 +273,16 @@ pub(crate) fn target_count(target: &BatchTarget) -> usize {
     match target {
         BatchTarget::Classes(ids) | BatchTarget::Tokens(ids) => ids.len(),
         BatchTarget::Values(values) => values.len(),
+    }
+}
+
+/// Appends the targets of a batch to `all`, which is empty or belongs to the same task.
+pub(crate) fn append_targets(all: &mut BatchTarget, new: &BatchTarget) {
+    match (all, new) {
+        (BatchTarget::Classes(all), BatchTarget::Classes(new))
+        | (BatchTarget::Tokens(all), BatchTarget::Tokens(new)) => all.extend(new),
+        (BatchTarget::Values(all), BatchTarget::Values(new)) => all.extend(new),
+        (all, first) => all.clone_from(first),
     }
 }
 

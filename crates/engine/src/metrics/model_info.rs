@@ -7,8 +7,10 @@ use bonfire_spec::BatchTarget;
 use bonfire_spec::batch::weight_of;
 use bonfire_spec::scoring::Metric;
 
+use crate::kernels::argmax;
 use crate::metrics::loss_function::LossFunction;
 use crate::metrics::ranking::Ranking;
+use crate::metrics::tally::{count_classes, count_values};
 use crate::metrics::{MetricName, OwnMetric};
 use crate::numbers::flat::Layout;
 
@@ -41,7 +43,7 @@ impl ModelInfo {
     /// A tally without observations: that of the task, followed by the sums of the model's custom
     /// metrics and their number of rows.
     pub(crate) fn empty_tally(&self) -> Vec<f64> {
-        let mut tally = self.loss_function.empty_tally();
+        let mut tally = vec![0.0; self.loss_function.tally_length()];
         if !self.custom_metrics.is_empty() {
             tally.resize(tally.len() + self.custom_metrics.len() + 1, 0.0);
         }
@@ -57,9 +59,52 @@ impl ModelInfo {
         batch_target: &BatchTarget,
         weights: &[f32],
     ) {
-        let (task, custom) = tally.split_at_mut(self.loss_function.empty_tally().len());
+        let (task, custom) = tally.split_at_mut(self.loss_function.tally_length());
         self.loss_function
             .count(task, ranking, predictions, batch_target, weights);
+        let outputs = match batch_target {
+            // The log probabilities of the labels come first.
+            BatchTarget::Classes(labels) => predictions.get(labels.len()..).unwrap_or_default(),
+            _ => predictions,
+        };
+        self.count_custom(custom, outputs, batch_target, weights);
+    }
+
+    /// Whether [`ModelInfo::count_outputs`] applies. The metrics of a language model need only its
+    /// cross-entropy.
+    pub(crate) fn counts_outputs(&self) -> bool {
+        !matches!(self.loss_function, LossFunction::NextByte { .. })
+    }
+
+    /// Like [`ModelInfo::count`], from the raw outputs of a training pass. The tally of a
+    /// classification gets no loss, because training reports the loss that it minimises.
+    pub(crate) fn count_outputs(
+        &self,
+        tally: &mut [f64],
+        outputs: &[f32],
+        batch_target: &BatchTarget,
+        weights: &[f32],
+    ) {
+        let (task, custom) = tally.split_at_mut(self.loss_function.tally_length());
+        match batch_target {
+            BatchTarget::Classes(labels) => {
+                let rows = outputs.chunks_exact(self.loss_function.outputs());
+                count_classes(task, rows.map(argmax), labels, weights);
+            }
+            BatchTarget::Values(values) => count_values(task, outputs, values, weights),
+            BatchTarget::Tokens(_) => {}
+        }
+        self.count_custom(custom, outputs, batch_target, weights);
+    }
+
+    /// Adds raw outputs to the part of a tally that belongs to the custom metrics.
+    fn count_custom(
+        &self,
+        custom: &mut [f64],
+        outputs: &[f32],
+        batch_target: &BatchTarget,
+        weights: &[f32],
+    ) {
         let Some((rows, sums)) = custom.split_last_mut() else {
             return;
         };
@@ -73,12 +118,10 @@ impl ModelInfo {
         };
         match batch_target {
             BatchTarget::Values(values) => {
-                let pairs = predictions.chunks(1).zip(values);
+                let pairs = outputs.chunks(1).zip(values);
                 pairs.for_each(|(output, target)| add_row(output, *target));
             }
             BatchTarget::Classes(labels) => {
-                // The log probabilities of the labels come first.
-                let outputs = predictions.get(labels.len()..).unwrap_or_default();
                 let pairs = outputs.chunks(self.loss_function.outputs()).zip(labels);
                 pairs.for_each(|(output, label)| add_row(output, *label as f32));
             }
@@ -87,7 +130,7 @@ impl ModelInfo {
     }
 
     pub(crate) fn metrics(&self, tally: &[f64]) -> Vec<(MetricName, f64)> {
-        let length = self.loss_function.empty_tally().len();
+        let length = self.loss_function.tally_length();
         let (task, custom) = tally.split_at(length.min(tally.len()));
         let mut metrics = self.loss_function.metrics(task);
         if let Some((rows, sums)) = custom.split_last().filter(|(rows, _)| **rows > 0.0) {

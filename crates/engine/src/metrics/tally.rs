@@ -9,7 +9,7 @@ use burn::tensor::Tensor;
 
 use crate::device::read::read_floats;
 use crate::error::TrainError;
-use crate::kernels::log_softmax;
+use crate::kernels::{argmax, log_softmax};
 use crate::metrics::MetricName;
 use crate::metrics::loss_function::{LossFunction, Target};
 use crate::metrics::ranking::Ranking;
@@ -18,16 +18,16 @@ use crate::metrics::ranking::Ranking;
 const CLASSES_START: usize = 2;
 
 impl LossFunction {
-    /// A tally without observations.
-    pub fn empty_tally(&self) -> Vec<f64> {
+    /// The number of counts in a tally.
+    pub fn tally_length(&self) -> usize {
         match self {
             // Loss and number of rows, then true positives, predictions and labels of each class.
-            LossFunction::Classes { classes, .. } => vec![0.0; CLASSES_START + 3 * classes],
+            LossFunction::Classes { classes, .. } => CLASSES_START + 3 * classes,
             // Squared error, absolute error, number of rows, sum and sum of squares of the target,
             // all standardised.
-            LossFunction::Value { .. } => vec![0.0; 5],
+            LossFunction::Value { .. } => 5,
             // Loss and number of positions.
-            LossFunction::NextByte { .. } => vec![0.0; 2],
+            LossFunction::NextByte { .. } => 2,
         }
     }
 
@@ -84,7 +84,10 @@ impl LossFunction {
         match (self, batch_target) {
             (LossFunction::Classes { classes, .. }, BatchTarget::Classes(labels)) => {
                 let (log_p, logits) = predictions.split_at(labels.len().min(predictions.len()));
-                count_classes(tally, *classes, log_p, logits, labels, weights);
+                let weighted = |(row, log_p)| weight_of(weights, row) * f64::from(log_p);
+                tally[0] -= log_p.iter().copied().enumerate().map(weighted).sum::<f64>();
+                let predicted = logits.chunks_exact(*classes).map(argmax);
+                count_classes(tally, predicted, labels, weights);
                 if let Some(ranking) = ranking {
                     ranking.add(logits, labels, weights);
                 }
@@ -93,13 +96,8 @@ impl LossFunction {
                 count_values(tally, predictions, values, weights);
             }
             _ => {
-                if let [loss, count, ..] = tally {
-                    *loss -= predictions
-                        .iter()
-                        .map(|log_p| f64::from(*log_p))
-                        .sum::<f64>();
-                    *count += predictions.len() as f64;
-                }
+                let log_p: f64 = predictions.iter().map(|log_p| f64::from(*log_p)).sum();
+                count_positions(tally, -log_p, predictions.len());
             }
         }
     }
@@ -153,52 +151,42 @@ impl LossFunction {
     }
 }
 
-/// Adds the predictions of a classification to its tally.
-///
-/// - `log_p`: log probabilities of the labels, shape `[rows]`.
-/// - `logits`: shape `[rows, classes]`.
-fn count_classes(
+/// Adds the predicted classes to the tally of a classification. Leaves its loss as it is.
+pub(crate) fn count_classes(
     tally: &mut [f64],
-    classes: usize,
-    log_p: &[f32],
-    logits: &[f32],
+    predicted: impl Iterator<Item = usize>,
     labels: &[i32],
     weights: &[f32],
 ) {
     let (totals, counts) = tally.split_at_mut(CLASSES_START);
-    let weighted = |(row, log_p): (usize, &f32)| weight_of(weights, row) * f64::from(*log_p);
-    totals[0] -= log_p.iter().enumerate().map(weighted).sum::<f64>();
-    for (row, (logits, label)) in logits.chunks_exact(classes.max(1)).zip(labels).enumerate() {
-        let weight = weight_of(weights, row);
-        totals[1] += weight;
-        let predicted = argmax(logits);
+    let (classes, _) = counts.as_chunks_mut::<3>();
+    let mut all_rows = totals[1];
+    let mut weights = weights.iter().copied();
+    for (predicted, label) in predicted.zip(labels) {
+        let weight = weights.next().map_or(1.0, f64::from);
         let label = usize::try_from(*label).unwrap_or(usize::MAX);
-        let correct = f64::from(predicted == label);
-        for (position, count) in [(3 * predicted, correct), (3 * predicted + 1, 1.0)] {
-            counts[position] += weight * count;
+        all_rows += weight;
+        if let Some([correct, predictions, _]) = classes.get_mut(predicted) {
+            *correct += weight * f64::from(predicted == label);
+            *predictions += weight;
         }
-        if let Some(count) = label
-            .checked_mul(3)
-            .and_then(|start| counts.get_mut(start + 2))
-        {
-            *count += weight;
+        if let Some([_, _, rows]) = classes.get_mut(label) {
+            *rows += weight;
         }
     }
+    totals[1] = all_rows;
 }
 
-/// The index of the largest value, or of the first one if there is a tie.
-pub(crate) fn argmax(values: &[f32]) -> usize {
-    let mut best = 0;
-    for (index, value) in values.iter().enumerate() {
-        if *value > values[best] {
-            best = index;
-        }
+/// Adds the cross-entropy of some positions to the tally of a language model.
+pub(crate) fn count_positions(tally: &mut [f64], cross_entropy: f64, positions: usize) {
+    if let [loss, count, ..] = tally {
+        *loss += cross_entropy;
+        *count += positions as f64;
     }
-    best
 }
 
 /// Adds the predictions of a regression to its tally.
-fn count_values(tally: &mut [f64], outputs: &[f32], targets: &[f32], weights: &[f32]) {
+pub(crate) fn count_values(tally: &mut [f64], outputs: &[f32], targets: &[f32], weights: &[f32]) {
     for (row, (output, target)) in outputs.iter().zip(targets).enumerate() {
         let output = f64::from(*output);
         let target = f64::from(*target);
@@ -239,7 +227,7 @@ mod tests {
         let width = loss_function.outputs();
         let data = TensorData::new(output.to_vec(), [output.len() / width, width]);
         let output = Tensor::from_data(data, &device);
-        let mut tally = loss_function.empty_tally();
+        let mut tally = vec![0.0; loss_function.tally_length()];
         let target = Target::on(&device, batch_target);
         let predictions = loss_function.read_predictions(output, target).unwrap();
         let rows = row_count(loss_function, batch_target);
@@ -337,6 +325,6 @@ mod tests {
     #[test]
     fn an_empty_tally_has_no_metrics() {
         let loss_function = LossFunction::NextByte { context: 2 };
-        assert_eq!(loss_function.metrics(&loss_function.empty_tally()), vec![]);
+        assert_eq!(loss_function.metrics(&[0.0; 2]), vec![]);
     }
 }

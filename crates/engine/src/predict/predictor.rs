@@ -10,8 +10,8 @@ use bonfire_spec::{Batch, BatchInput, BatchTarget};
 
 use crate::builtin::build;
 use crate::error::TrainError;
+use crate::kernels::argmax;
 use crate::metrics::MetricName;
-use crate::metrics::tally::argmax;
 use crate::predict::dense::{DenseNetwork, ROWS_MAX};
 use crate::pretrained::{Frozen, head_of};
 use crate::train::trainer::{AnyTrainer, GradientTrainer, TrainerConfig};

@@ -203,7 +203,7 @@ impl<N: Net> InnerTrainer for CpuTrainer<N> {
         self.model_step.learning_rate(step)
     }
 
-    fn flat_values(&self) -> Result<Vec<f32>, TrainError> {
+    fn flat_values(&self, _counts: &mut ShardGradient) -> Result<Vec<f32>, TrainError> {
         let values = self.values()?;
         let values: Vec<&[f32]> = values.iter().map(|values| values.as_slice()).collect();
         Ok(values.concat())
@@ -242,13 +242,15 @@ impl<N: Net> GradientTrainer for CpuTrainer<N> {
         step: u64,
         shard: u32,
         batch: Batch,
-        want_loss: bool,
+        _want_loss: bool,
     ) -> Result<(), TrainError> {
         let rows = batch.rows;
         self.add_last_pass()?;
         let model_step = &mut self.model_step;
         let accumulated = &mut self.accumulated;
-        let pass = model_step.backward(step, shard, batch, want_loss, accumulated)?;
+        let pass = model_step.backward(step, shard, batch, accumulated)?;
+        pass.output
+            .count(pass.terms, &model_step.info, accumulated)?;
         self.last_pass = Some(pass.gradients);
         self.add_statistics(pass.statistics, rows)
     }

@@ -16,6 +16,8 @@ pub struct DeviceSums {
     pub(crate) parameters: usize,
     /// `None` if the model has no batch normalisation.
     pub(crate) statistics: Option<Tensor<1>>,
+    /// The first values of the gradient, if they have already been read.
+    pub(crate) first_chunk: Vec<f32>,
 }
 
 impl DeviceSums {
@@ -23,6 +25,7 @@ impl DeviceSums {
         self.gradient = self.gradient.clone() + right.gradient;
         let both = self.statistics.take().zip(right.statistics);
         self.statistics = both.map(|(left, right)| left + right);
+        self.first_chunk.clear();
     }
 
     /// Copies a piece of the values to main memory. The values are the gradient, followed by the
@@ -38,7 +41,11 @@ impl DeviceSums {
                 Ok(Vec::new())
             }
         };
-        let mut values = read(&self.gradient, piece.start, piece.end.min(self.parameters))?;
+        let end = piece.end.min(self.parameters);
+        let mut values = match self.first_chunk.get(piece.start..end) {
+            Some(values) => values.to_vec(),
+            None => read(&self.gradient, piece.start, end)?,
+        };
         if let Some(statistics) = &self.statistics {
             let [start, end] = [piece.start, piece.end].map(|i| i.saturating_sub(self.parameters));
             values.append(&mut read(statistics, start, end)?);
@@ -61,6 +68,7 @@ mod tests {
             gradient: Tensor::from_floats([1.0, 2.0, 3.0, 0.0], &device),
             parameters: 3,
             statistics: Some(Tensor::from_floats([4.0, 5.0], &device)),
+            first_chunk: Vec::new(),
         };
         sums.add(sums.clone());
         assert_eq!(sums.read(0..2).unwrap(), [2.0, 4.0]);

@@ -111,6 +111,7 @@ impl<N: Net> GpuTrainer<N> {
             parameters: reduced.sum.len(),
             statistics: (!reduced.statistics.is_empty())
                 .then(|| flat::upload(reduced.statistics.clone(), &self.device)),
+            first_chunk: Vec::new(),
         })
     }
 }
@@ -120,8 +121,8 @@ impl<N: Net> InnerTrainer for GpuTrainer<N> {
         self.model_step.learning_rate(step)
     }
 
-    fn flat_values(&self) -> Result<Vec<f32>, TrainError> {
-        let mut values = read_floats(self.weights.clone())?;
+    fn flat_values(&self, counts: &mut ShardGradient) -> Result<Vec<f32>, TrainError> {
+        let mut values = counts.count_unread(self.info(), Some(self.weights.clone()))?;
         values.truncate(self.parameters());
         if let Some(buffers) = &self.buffers {
             values.append(&mut read_floats(buffers.clone())?);
@@ -156,16 +157,24 @@ impl<N: Net> GradientTrainer for GpuTrainer<N> {
     ) -> Result<(), TrainError> {
         let rows = batch.rows as f32;
         let counts = &mut self.accumulated;
-        let pass = self
-            .model_step
-            .backward(step, shard, batch, want_loss, counts)?;
+        let pass = self.model_step.backward(step, shard, batch, counts)?;
         let new = DeviceSums {
             gradient: flat::gradient(self.model_step.net()?, pass.gradients, &self.device),
             parameters: self.parameters(),
             statistics: (!pass.statistics.is_empty())
                 .then(|| Tensor::cat(pass.statistics, 0).mul_scalar(rows)),
+            first_chunk: Vec::new(),
         };
         end_fusion(&self.device);
+
+        self.accumulated.unread.push(pass.output);
+        if want_loss {
+            self.accumulated.count_unread(&self.model_step.info, None)?;
+        } else {
+            self.accumulated.unread.shrink(&self.model_step.info);
+        }
+        end_fusion(&self.device);
+
         match &mut self.accumulated.on_device {
             Some(sums) => sums.add(new),
             none => *none = Some(new),

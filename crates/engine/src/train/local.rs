@@ -29,11 +29,12 @@ pub(crate) trait InnerTrainer: GradientTrainer {
     /// The learning rate of a step.
     fn learning_rate(&self, step: u64) -> f64;
 
-    /// The values of all parameters, then those of all buffers.
+    /// The values of all parameters, then those of all buffers. The same copy from the device
+    /// counts the unread passes of `counts`.
     ///
     /// # Errors
     /// [`TrainError::Backend`] if the device cannot be read.
-    fn flat_values(&self) -> Result<Vec<f32>, TrainError>;
+    fn flat_values(&self, counts: &mut ShardGradient) -> Result<Vec<f32>, TrainError>;
 
     /// Restores values that [`InnerTrainer::flat_values`] returned, and starts with a new
     /// optimiser.
@@ -71,7 +72,7 @@ impl<T: InnerTrainer> LocalTrainer<T> {
         Ok(LocalTrainer {
             config,
             steps_per_epoch: steps_per_epoch.max(1),
-            start: trainer.flat_values()?,
+            start: trainer.flat_values(&mut ShardGradient::default())?,
             velocity: Arc::new(vec![0.0; trainer.parameters()]),
             counts: ShardGradient::default(),
             inner_steps: Some(0),
@@ -128,11 +129,12 @@ impl<T: InnerTrainer> GradientTrainer for LocalTrainer<T> {
             0 => self.counts = part,
             _ => self.counts.absorb(part)?,
         }
+        self.counts.unread.shrink(self.trainer.info());
         Ok(())
     }
 
     fn take_shard(&mut self, into: &mut ShardGradient) -> Result<(), TrainError> {
-        let values = self.trainer.flat_values()?;
+        let values = self.trainer.flat_values(&mut self.counts)?;
         let (parameters, buffers) = values.split_at(self.parameters());
         let mut part = std::mem::take(&mut self.counts);
         let weight = part.weight as f32;
@@ -221,7 +223,7 @@ impl<T: InnerTrainer> Trainer for LocalTrainer<T> {
     fn load(&mut self, saved: &Saved) -> Result<(), TrainError> {
         let velocity = codec::decode_velocity(&saved.optimizer, self.parameters())?;
         self.trainer.load_weights(&saved.weights)?;
-        self.start = self.trainer.flat_values()?;
+        self.start = self.trainer.flat_values(&mut ShardGradient::default())?;
         self.velocity = Arc::new(velocity);
         self.counts = ShardGradient::default();
         self.inner_steps = Some(0);

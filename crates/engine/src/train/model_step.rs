@@ -14,6 +14,7 @@ use crate::error::TrainError;
 use crate::kernels::{cast, cast_parameters};
 use crate::metrics::MetricName;
 use crate::metrics::loss_function::{LossFunction, Target, weighted, with_weighted_gradient};
+use crate::metrics::loss_terms::LossTerms;
 use crate::metrics::model_info::ModelInfo;
 use crate::networks::module;
 use crate::networks::net::{BODY, Net, NetInput, Pass};
@@ -21,6 +22,7 @@ use crate::numbers::flat::Layout;
 use crate::numbers::random::hash;
 use crate::optimise::optimizer::Optimizer;
 use crate::optimise::schedule::learning_rate;
+use crate::train::pass_output::PassOutput;
 use crate::train::trainer::{ShardGradient, TrainerConfig};
 
 /// A model, and what is needed to compute its gradients and predictions.
@@ -43,6 +45,9 @@ pub(crate) struct Backward {
     pub gradients: GradientsParams,
     /// Mean and variance of the batch, for each batch normalisation layer.
     pub statistics: Vec<Tensor<1>>,
+    pub output: PassOutput,
+    /// Set if the pass has computed the loss of the task, as it does on the CPU.
+    pub terms: Option<LossTerms>,
 }
 
 /// A batch on the device, and the targets as they are in the [`Batch`].
@@ -174,7 +179,7 @@ impl<N: Net> ModelStep<N> {
         derive_seed([self.spec.train.seed, SEED_STEP, step, u64::from(shard)])
     }
 
-    /// Computes the gradients of a micro-batch. Adds its weight, loss and counts to `counts`.
+    /// Computes the gradients of a micro-batch. Adds its weight and its rows to `counts`.
     ///
     /// # Errors
     /// See [`super::trainer::GradientTrainer::accumulate`].
@@ -183,7 +188,6 @@ impl<N: Net> ModelStep<N> {
         step: u64,
         shard: u32,
         batch: Batch,
-        want_loss: bool,
         counts: &mut ShardGradient,
     ) -> Result<Backward, TrainError> {
         if batch.rows == 0 {
@@ -220,13 +224,9 @@ impl<N: Net> ModelStep<N> {
         let pass = match self.half_format {
             None => {
                 self.device.seed(seed);
-                let counts = want_loss.then_some(&mut *counts);
-                self.pass(self.net()?, batch, counts, 1.0)?
+                self.pass(self.net()?, batch, 1.0)?
             }
-            Some(format) => {
-                let counts = want_loss.then_some(&mut *counts);
-                self.half_pass(format, [step, seed], &batch, counts)?
-            }
+            Some(format) => self.half_pass(format, [step, seed], &batch)?,
         };
         counts.weight += self.info.loss_function.weight(&batch_target);
         counts.samples += rows as u64;
@@ -235,13 +235,11 @@ impl<N: Net> ModelStep<N> {
     }
 
     /// Runs a forward and a backward pass over a batch. The loss is multiplied by `factor` before
-    /// the gradients are computed. If `counts` is given, the loss and the counts of the metrics are
-    /// read and added to it.
+    /// the gradients are computed.
     fn pass(
         &self,
         net: &N,
         batch: DeviceBatch<'_, N::Input>,
-        counts: Option<&mut ShardGradient>,
         factor: f32,
     ) -> Result<Backward, TrainError> {
         let DeviceBatch {
@@ -257,22 +255,18 @@ impl<N: Net> ModelStep<N> {
         let inner_output = output.clone().inner();
         let inner_target = target.clone().inner();
         let for_custom_loss = with_weighted_gradient(output.clone(), weights);
-        let loss = net.custom_loss(&for_custom_loss, &target).or_else(|| {
-            let loss = || function.loss(output.clone(), target, batch_target, weights);
-            device::is_cpu(&self.device).then(loss)
-        });
+        let custom_loss = net.custom_loss(&for_custom_loss, &target);
+        let terms = (custom_loss.is_none() && device::is_cpu(&self.device))
+            .then(|| function.terms(output.clone(), target, batch_target, weights));
+        let pass_output = PassOutput {
+            output: inner_output.clone(),
+            target: inner_target.clone(),
+            custom_loss: custom_loss.clone().map(Tensor::inner),
+            batch_target: batch_target.clone(),
+            weights: weights.to_vec(),
+        };
 
-        if let Some(counts) = counts {
-            let output = inner_output.clone();
-            let target = inner_target.clone();
-            let value = match &loss {
-                Some(loss) => loss.clone().inner(),
-                None => function.loss(output.clone(), target.clone(), batch_target, weights),
-            };
-            let predictions = function.read_predictions(output, target)?;
-            self.count(counts, value, &predictions, batch_target, weights)?;
-        }
-
+        let loss = custom_loss.or_else(|| terms.clone().map(LossTerms::total));
         let gradients = match loss {
             Some(loss) if factor == 1.0 => loss.backward(),
             Some(loss) => loss.mul_scalar(factor).backward(),
@@ -288,27 +282,9 @@ impl<N: Net> ModelStep<N> {
         Ok(Backward {
             gradients: GradientsParams::from_grads(gradients, self.net()?),
             statistics: pass.statistics,
+            output: pass_output,
+            terms,
         })
-    }
-
-    /// Adds the loss of a pass and the counts of its metrics to `counts`.
-    fn count(
-        &self,
-        counts: &mut ShardGradient,
-        loss: Tensor<1>,
-        predictions: &[f32],
-        target: &BatchTarget,
-        weights: &[f32],
-    ) -> Result<(), TrainError> {
-        if counts.tally.is_empty() {
-            counts.tally = self.info.empty_tally();
-        }
-        self.info
-            .count(&mut counts.tally, None, predictions, target, weights);
-
-        let loss = device::read::read(loss)?;
-        counts.loss += loss.iter::<f32>().next().map_or(0.0, f64::from);
-        Ok(())
     }
 
     /// Like [`ModelStep::pass`], in half precision.
@@ -317,7 +293,6 @@ impl<N: Net> ModelStep<N> {
         format: FloatDType,
         [step, seed]: [u64; 2],
         batch: &DeviceBatch<'_, N::Input>,
-        mut counts: Option<&mut ShardGradient>,
     ) -> Result<Backward, TrainError> {
         let targets = crate::metrics::loss_function::target_count(batch.batch_target);
         let mut factors = half::factors(format, targets).peekable();
@@ -331,7 +306,7 @@ impl<N: Net> ModelStep<N> {
                 batch_target: batch.batch_target,
                 weights: batch.weights,
             };
-            let mut pass = self.pass(&net, batch, counts.take(), factor)?;
+            let mut pass = self.pass(&net, batch, factor)?;
             if format != FloatDType::F16 {
                 return Ok(pass);
             }

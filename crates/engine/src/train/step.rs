@@ -100,7 +100,7 @@ fn build_tree(
             match trainer.fused_pass() {
                 Some(pass) if node.len() > 1 => {
                     let batches: Vec<Batch> = of_node.map(|(_, batch)| batch).collect();
-                    let sum = pass.sum(step, node.start, &batches, report)?;
+                    let sum = pass.sum(step, node.start, &batches)?;
                     tree.add_node(node, sum)?;
                 }
                 _ => add_separately(trainer, step, of_node, report, &mut tree)?,

@@ -11,6 +11,7 @@ use crate::error::TrainError;
 use crate::metrics::MetricName;
 use crate::metrics::loss_function::LossFunction;
 use crate::metrics::model_info::ModelInfo;
+use crate::metrics::tally::count_positions;
 use crate::networks::net::Net;
 use crate::train::cpu::CpuTrainer;
 use crate::train::trainer::{
@@ -56,7 +57,7 @@ impl<N: Net> GradientTrainer for TorchTrainer<N> {
         step: u64,
         shard: u32,
         batch: Batch,
-        want_loss: bool,
+        _want_loss: bool,
     ) -> Result<(), TrainError> {
         self.update_net()?;
         let rows = batch.rows;
@@ -70,14 +71,14 @@ impl<N: Net> GradientTrainer for TorchTrainer<N> {
         let mut counts = ShardGradient::default();
         let loss = loss(loss_function, &output, batch_target);
 
-        if want_loss {
-            counts.tally = model_step.info.empty_tally();
-            let predictions =
-                tch::no_grad(|| read_predictions(loss_function, &output, batch_target));
+        counts.loss = loss.double_value(&[]);
+        counts.tally = model_step.info.empty_tally();
+        if let BatchTarget::Tokens(ids) = batch_target {
+            count_positions(&mut counts.tally, counts.loss, ids.len());
+        } else {
             model_step
                 .info
-                .count(&mut counts.tally, None, &predictions, batch_target, &[]);
-            counts.loss = loss.double_value(&[]);
+                .count_outputs(&mut counts.tally, &floats(&output), batch_target, &[]);
         }
 
         loss.backward();

@@ -15,6 +15,7 @@ use crate::error::TrainError;
 use crate::metrics::MetricName;
 use crate::metrics::model_info::ModelInfo;
 use crate::train::device_sums::DeviceSums;
+use crate::train::unread::UnreadPasses;
 
 /// What is needed to build a trainer.
 #[derive(Clone, Debug)]
@@ -162,7 +163,8 @@ pub trait GradientTrainer: Trainer {
     ///
     /// Random numbers (dropout) depend on (seed, `step`, `shard`).
     ///
-    /// - `want_loss`: also computes the loss and the counts for metrics.
+    /// - `want_loss`: whether a GPU is read at once for the loss and the counts for metrics.
+    ///   Otherwise they stay in [`ShardGradient::unread`]. The CPU always counts at once.
     ///
     /// # Errors
     /// [`TrainError::Batch`] if shapes or labels do not fit. Nothing is added then.
@@ -247,7 +249,6 @@ pub trait FusedPass {
         step: u64,
         first_shard: u32,
         batches: &[Batch],
-        want_loss: bool,
     ) -> Result<ShardGradient, TrainError>;
 }
 
@@ -294,7 +295,7 @@ pub struct ShardGradient {
     pub sum: Vec<f32>,
     /// Sum of the weights of the losses, by which `sum` and `loss` are divided at the end.
     pub weight: f64,
-    /// Sum of weighted losses. 0 if it was not requested.
+    /// Sum of weighted losses, without those in `unread`.
     pub loss: f64,
     /// Number of samples.
     pub samples: u64,
@@ -303,8 +304,10 @@ pub struct ShardGradient {
     /// Batch statistics of the normalisation layers, multiplied by `samples`: mean, then variance
     /// of each, in the model's order.
     pub statistics: Vec<f32>,
-    /// The counts from which metrics are computed. Empty if the loss was not requested.
+    /// The counts from which metrics are computed. Empty if the loss is not known.
     pub tally: Vec<f64>,
+    /// On a GPU, the passes that `loss` and `tally` do not have yet.
+    pub unread: UnreadPasses,
     /// On a GPU, this takes the place of `sum` and `statistics`, which are then empty.
     pub on_device: Option<DeviceSums>,
 }
@@ -327,9 +330,17 @@ impl ShardGradient {
         Ok(())
     }
 
+    /// The tally, to add counts to it.
+    pub(crate) fn tally_mut(&mut self, model: &ModelInfo) -> &mut [f64] {
+        if self.tally.is_empty() {
+            self.tally = model.empty_tally();
+        }
+        &mut self.tally
+    }
+
     /// The report of a step with this sum.
     ///
-    /// - `report`: whether loss and metrics are requested.
+    /// - `report`: whether the metrics are requested.
     pub(crate) fn report(
         &self,
         model: &ModelInfo,
@@ -337,19 +348,21 @@ impl ShardGradient {
         grad_norm: f64,
         lr: f64,
     ) -> StepReport {
-        let tally = if report {
-            self.tally.clone()
+        let metrics = if report {
+            model.metrics_of(&self.tally)
         } else {
             Vec::new()
         };
         StepReport {
-            loss: report.then(|| self.loss / self.weight),
+            loss: (!self.tally.is_empty()).then(|| self.loss / self.weight),
+            loss_weight: self.weight / model.loss_function.targets_per_row() as f64,
             grad_norm,
             lr,
             samples: self.samples,
             marks: self.marks,
-            metrics: model.metrics_of(&tally),
-            tally,
+            metrics,
+            tally: self.tally.clone(),
+            unread: self.unread.clone(),
         }
     }
 
@@ -384,6 +397,7 @@ impl ShardGradient {
             samples: scalar(2) as u64,
             marks: scalar(3) as u64,
             tally: scalars.get(4..).unwrap_or_default().to_vec(),
+            unread: UnreadPasses::default(),
             on_device: None,
         }
     }
@@ -396,6 +410,7 @@ impl Part for ShardGradient {
         if let (Some(left), Some(right)) = (&mut self.on_device, right.on_device) {
             left.add(right);
         }
+        self.unread.append(right.unread);
         self.weight += right.weight;
         self.loss += right.loss;
         self.samples += right.samples;
@@ -416,8 +431,10 @@ impl Part for ShardGradient {
 /// The report of a step.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StepReport {
-    /// Mean weighted loss of the step, if requested.
+    /// Mean weighted loss of the step. A step that is not reported may not know its loss.
     pub loss: Option<f64>,
+    /// The weight of `loss` in a mean over steps: the sum of the rows' class weights.
+    pub loss_weight: f64,
     /// Norm of the mean gradient before clipping.
     pub grad_norm: f64,
     /// Learning rate that was used.
@@ -429,8 +446,10 @@ pub struct StepReport {
     /// The other metrics of the step's batch, with the model as it was before the step, if
     /// requested.
     pub metrics: Vec<(MetricName, f64)>,
-    /// The counts behind those metrics, which can be added up over steps.
+    /// The counts behind those metrics, which can be added up over steps. Empty without `loss`.
     pub tally: Vec<f64>,
+    /// On a GPU, this takes the place of `loss` and `tally` if the step is not reported.
+    pub unread: UnreadPasses,
 }
 
 /// Encodes the state at the time of the snapshot and writes it to a sink, each part once. Memory is

@@ -15,7 +15,7 @@ const OLD_FAILED_TRIALS: u32 = 8;
 
 /// The text of a spec with its overrides, which shows what is set and what is a default.
 pub struct SpecText {
-    root: Node,
+    pub(super) root: Node,
 }
 
 impl SpecText {

@@ -30,6 +30,7 @@ mod limits;
 mod locate;
 mod models;
 mod names;
+mod no_effect;
 mod notify;
 mod objectives;
 mod optimizer;

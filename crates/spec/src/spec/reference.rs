@@ -15,6 +15,11 @@ These are all settings of `kind: sweep`. `bonfire schema sweep` prints them as a
 `bonfire validate SPEC --resolved` prints a spec with all its defaults.
 Settings marked with * can be searched: put them under `search.parameters`.
 
+A setting without an effect in its spec is refused, or gets a warning that says what to use. The warning is for the settings of your own
+programs beside a built-in model (such as `metrics`, `env` and `image`), those of networks beside trees or `noop` (such as `data.batch`),
+`data.split.seed` without a random split, `resources.gpu_memory` without a GPU, `checkpoint.keep.best` without an objective, and `notify`
+without a URL.
+
 Other kinds of files: [dataset](data.md#all-keys-of-a-dataset), [feature_view](features.md),
 [deployment](production.md#deployments-serving-on-the-fleet).
 ";

@@ -18,7 +18,8 @@ use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{Codec, DeviceSpec, LARGE_MODEL_PARAMETERS, LocalUpdates, Spec};
 use bonfire_engine::step::{add_shards, each_shard, fused_shards, train_step};
 use bonfire_engine::{
-    AnyTrainer, GradientTrainer, MetricName, Snapshot, StepReport, TrainError, TrainerConfig, build,
+    AnyTrainer, GradientTrainer, MetricName, Snapshot, StepReport, TrainError, TrainerConfig,
+    UnreadPasses, build,
 };
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::LocalData;
@@ -50,6 +51,8 @@ struct Model {
     /// The first step of this model in an epoch of the trial.
     first_step: u64,
     loader: Option<Loader>,
+    /// The steps whose loss and counts are still on the GPU. A group of workers leaves none there.
+    unread: UnreadPasses,
 }
 
 impl Models {
@@ -86,6 +89,7 @@ impl Models {
                 trainer: trainer.map_err(from_train_error)?,
                 first_step,
                 loader: None,
+                unread: UnreadPasses::default(),
             });
 
             first_step += steps;
@@ -282,7 +286,31 @@ impl Models {
         self.stopwatch.count_as(Activity::Data, data_wait);
         self.threads
             .record(self.stopwatch.begin(Activity::Computing));
-        step_report.map_err(from_train_error)
+
+        let mut step_report = step_report.map_err(from_train_error)?;
+        if !step_report.unread.is_empty() {
+            model.unread.append(std::mem::take(&mut step_report.unread));
+            model.unread.shrink(model.trainer.info());
+        }
+        Ok(step_report)
+    }
+
+    /// Whether [`Models::read_steps`] must be called to free memory.
+    pub(super) fn must_read_steps(&self) -> bool {
+        self.models.iter().any(|model| model.unread.is_full())
+    }
+
+    /// Reads the loss and the counts that steps have left on the GPU: a report for each model that
+    /// has such steps.
+    ///
+    /// # Errors
+    /// The GPU cannot be read.
+    pub(super) fn read_steps(&mut self) -> Result<Vec<StepReport>, TrainError> {
+        self.models
+            .iter_mut()
+            .filter(|model| !model.unread.is_empty())
+            .map(|model| std::mem::take(&mut model.unread).read(model.trainer.info()))
+            .collect()
     }
 
     /// Trains a step together with the other workers.
@@ -350,7 +378,11 @@ impl Models {
         } else {
             let gradients = add_shards(trainer, own_step, batches, shards, is_reported);
             read_result?;
-            let gradients = gradients.map_err(from_train_error)?;
+            let mut gradients = gradients.map_err(from_train_error)?;
+            for (_, sum) in &mut gradients {
+                sum.count_for_exchange(trainer.info())
+                    .map_err(from_train_error)?;
+            }
             record_compute_time(data_wait);
             training_group
                 .reduce(step, parameters, length, gradients, &mut self.stopwatch)

@@ -4,6 +4,7 @@
 mod advice;
 mod distributed;
 mod failure;
+mod metrics;
 mod objective;
 mod save;
 mod timing;
@@ -13,12 +14,11 @@ use std::time::Instant;
 
 use bonfire_domain::Digest;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::model::metric::{Point, ROWS_COMPLETE, ROWS_COUNTED, TEST_PREFIX};
+use bonfire_domain::model::metric::TEST_PREFIX;
 use bonfire_domain::numerics::{self, is_repeatable, is_same};
 use bonfire_domain::spec::{DeviceSpec, MODEL_PARAMETERS};
 use bonfire_engine::{StepReport, TrainError};
 use bonfire_runtime::executor::trial::{Position, Trial};
-use bonfire_runtime::machine::clock;
 use bonfire_runtime::protocol::ends::before_uploads;
 
 use super::bin_cache::BinCache;
@@ -33,10 +33,6 @@ use crate::executor::checkpoint_files::{self, LoadError};
 pub(in crate::executor) use failure::from_train_error;
 use objective::explain_missing;
 use timing::TimeReports;
-
-/// The name of the training loss. At the end of an epoch, its value is the weighted mean over the
-/// reported steps.
-const TRAIN_LOSS: &str = "train.loss";
 
 /// Trains from the checkpoint or the start to `order.target_epoch` epochs.
 pub fn run(trial: Trial<'_>, numerics: &str, bins: &mut BinCache) -> AttemptEnd {
@@ -259,7 +255,7 @@ impl<'a> Training<'a> {
                 let is_reported = self.is_reported();
                 if let Some(step_report) = self.connect(None, target_step)?
                     && self
-                        .complete_step(&step_report, is_reported, target_step)
+                        .complete_step(&step_report, is_reported, target_step)?
                         .epoch_ends
                 {
                     self.totals = EpochTotals::default();
@@ -349,11 +345,8 @@ impl<'a> Training<'a> {
             },
             None => self.models.step(&self.trial, self.step, is_reported)?,
         };
-        Ok(Some(self.complete_step(
-            &step_report,
-            is_reported,
-            target_step,
-        )))
+        self.complete_step(&step_report, is_reported, target_step)
+            .map(Some)
     }
 
     /// Whether the metrics of the current step are read and reported.
@@ -362,13 +355,18 @@ impl<'a> Training<'a> {
         self.models.ends_epoch(self.step) || (self.step + 1).is_multiple_of(every)
     }
 
-    /// Counts the current step as completed, and reports its metrics if they were read.
+    /// Counts the current step as completed, adds it to the epoch, and reports it if it is logged.
     fn complete_step(
         &mut self,
         step_report: &StepReport,
         is_reported: bool,
         target_step: u64,
-    ) -> Position {
+    ) -> Result<Position, AttemptEnd> {
+        if is_reported || self.models.must_read_steps() {
+            self.add_unread_steps()?;
+        }
+        self.add_to_epoch(step_report)?;
+
         self.step += 1;
         let position = self.position(target_step);
         self.samples += step_report.samples;
@@ -376,75 +374,13 @@ impl<'a> Training<'a> {
         if is_reported {
             self.report_step(position, step_report);
         }
-        position
+        Ok(position)
     }
 
     /// Starts to create batches from the current step on.
     fn load(&mut self, target_step: u64) -> Result<(), AttemptEnd> {
         self.models
             .load(self.step, target_step, self.training_group.as_ref())
-    }
-
-    fn report_step(&mut self, position: Position, step_report: &StepReport) {
-        let seconds = self.last_report.elapsed().as_secs_f64().max(1e-9);
-        let mut values = vec![
-            ("lr".to_owned(), step_report.lr),
-            ("grad_norm".to_owned(), step_report.grad_norm),
-            (
-                "samples_per_second".to_owned(),
-                self.samples as f64 / seconds,
-            ),
-        ];
-
-        // At the end of an epoch, the metrics cover the whole epoch. Within an epoch, they cover
-        // the last batch.
-        if let Some(loss) = step_report.loss {
-            self.totals.add(TRAIN_LOSS, loss, step_report.samples);
-            let reported_loss = if position.epoch_ends {
-                self.totals.mean(TRAIN_LOSS).unwrap_or(loss)
-            } else {
-                loss
-            };
-            values.push((TRAIN_LOSS.to_owned(), reported_loss));
-        }
-
-        self.totals.add_tally(&step_report.tally);
-        let metrics = if position.epoch_ends {
-            self.models.metrics_of(self.totals.tally())
-        } else {
-            step_report.metrics.clone()
-        };
-
-        if position.epoch_ends
-            && let Some(count) = self.totals.row_count()
-        {
-            values.push((ROWS_COUNTED.to_owned(), count.rows as f64));
-            let is_complete = f64::from(count == self.rows_per_epoch);
-            values.push((ROWS_COMPLETE.to_owned(), is_complete));
-        }
-
-        for (name, value) in metrics {
-            values.push((format!("train.{name}"), value));
-        }
-
-        self.last_report = Instant::now();
-        self.samples = 0;
-        self.report_metrics(position, values);
-        self.trial.outbox.flush();
-    }
-
-    fn report_metrics(&self, position: Position, values: Vec<(String, f64)>) {
-        let time = clock::wall();
-        let epoch = position.step as f64 / self.steps_per_epoch as f64;
-        let point = |(key, value)| Point {
-            key,
-            step: position.step,
-            epoch,
-            value,
-            time,
-        };
-        self.trial
-            .report_points(values.into_iter().map(point).collect());
     }
 
     /// Evaluates a share of the rows for the worker that reports the results.
@@ -476,6 +412,10 @@ impl<'a> Training<'a> {
             .collect();
         self.report_metrics(position, metrics.clone());
 
+        if self.trial.spec.objective.metric.starts_with("train.") {
+            self.add_unread_steps()?;
+        }
+
         let objective = &self.trial.spec.objective;
         let mut judged_metrics = metrics.clone();
         judged_metrics.push((MODEL_PARAMETERS.to_owned(), self.models.parameters() as f64));
@@ -488,7 +428,7 @@ impl<'a> Training<'a> {
 
         // Within an epoch, training metrics may not be known yet.
         let must_have_value = objective.metric.starts_with("valid.")
-            || (position.epoch_ends && self.totals.mean(TRAIN_LOSS).is_some());
+            || (position.epoch_ends && self.totals.loss().is_some());
         if value.is_none() && must_have_value {
             let detail = explain_missing(&objective.metric, &judged_metrics);
             return Err(failed(Failure::Unusable, detail));

@@ -175,7 +175,7 @@ fn train(
             1,
             is_reported,
         )?;
-        if let Some(loss) = report.loss {
+        if is_reported && let Some(loss) = report.loss {
             results.push([loss, report.grad_norm]);
         }
     }

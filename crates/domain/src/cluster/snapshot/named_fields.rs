@@ -39,6 +39,7 @@ pub(crate) struct SweepFields {
     pub observed: crate::cluster::trial::observations::Observed,
     pub step: crate::cluster::pipeline::steps::StepState,
     pub training: crate::cluster::trial::stages::TrainingRecords,
+    pub mlflow: Option<crate::model::mlflow::MlflowRecord>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

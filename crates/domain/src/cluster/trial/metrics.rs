@@ -366,7 +366,7 @@ impl Sweep {
     /// The step of a trial's best checkpoint. Checkpoints that violate `search.require` rank last.
     /// The checkpoint that a fork began from does not count, because its value is the parent's. If
     /// the objective uses the last or mean value, the best checkpoint is the last checkpoint.
-    pub(crate) fn best_checkpoint(&self, number: u32) -> Option<u64> {
+    pub fn best_checkpoint(&self, number: u32) -> Option<u64> {
         let trial = self.trial(number)?;
         let goal = self.spec.objective.goal;
         let metrics = self.metrics_of(number);

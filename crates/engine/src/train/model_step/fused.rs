@@ -1,13 +1,14 @@
 //! One pass over several virtual shards, which reads the weights and writes their gradient once.
 
 use bonfire_collective::Tree;
-use bonfire_spec::{Batch, BatchInput, BatchTarget};
+use bonfire_spec::{Batch, BatchInput};
 use burn::optim::GradientsParams;
 use burn::tensor::Tensor;
 
 use super::{ModelStep, batch_error};
+use crate::device::read::read_floats;
 use crate::error::TrainError;
-use crate::metrics::loss_function::Target;
+use crate::metrics::loss_function::{Target, append_targets};
 use crate::networks::module;
 use crate::networks::net::{Net, NetInput};
 use crate::numbers::shapes::width;
@@ -25,38 +26,19 @@ impl<N: Net> ModelStep<N> {
         self.half_format.is_none().then_some(self)
     }
 
-    /// All sums of a shard except its gradient. `output` is set if loss and metrics are requested.
-    fn counts_of(
-        &self,
-        batch: &Batch,
-        output: Option<Tensor<2>>,
-    ) -> Result<ShardGradient, TrainError> {
-        let function = &self.info.loss_function;
-        let mut counts = ShardGradient {
-            weight: function.weight(&batch.target),
+    /// All sums of a shard except its gradient.
+    fn counts_of(&self, batch: &Batch, outputs: &[f32], loss: f64) -> ShardGradient {
+        let mut tally = self.info.empty_tally();
+        self.info
+            .count_outputs(&mut tally, outputs, &batch.target, &batch.weights);
+        ShardGradient {
+            weight: self.info.loss_function.weight(&batch.target),
+            loss,
             samples: batch.rows as u64,
             marks: batch.marks,
+            tally,
             ..ShardGradient::default()
-        };
-
-        if let Some(output) = output {
-            let target = Target::on(&output.device(), &batch.target);
-            let loss = function.loss(
-                output.clone(),
-                target.clone(),
-                &batch.target,
-                &batch.weights,
-            );
-            let predictions = function.read_predictions(output, target)?;
-            self.count(
-                &mut counts,
-                loss,
-                &predictions,
-                &batch.target,
-                &batch.weights,
-            )?;
         }
-        Ok(counts)
     }
 }
 
@@ -78,7 +60,6 @@ impl<N: Net> FusedPass for ModelStep<N> {
         step: u64,
         first_shard: u32,
         batches: &[Batch],
-        want_loss: bool,
     ) -> Result<ShardGradient, TrainError> {
         let net = self.net()?;
         let Some(fusable) = net.fusable() else {
@@ -102,17 +83,20 @@ impl<N: Net> FusedPass for ModelStep<N> {
         let input = Tensor::<2>::on(&self.device, all.input, all.rows, &self.input);
         let output = fusable.forward_shards(input.map_err(batch_error(all.rows))?, &shards, &seeds);
 
+        let target = Target::on(&self.device, &all.target);
+        let terms = function.terms(output.clone(), target, &all.target, &all.weights);
+        let gradients = GradientsParams::from_grads(terms.clone().total().backward(), net);
+
+        let terms = terms.read()?;
+        let outputs = read_floats(output.inner())?;
+        let width = function.outputs();
         let mut counts = Tree::new(batches.len() as u32)?;
         for (index, (batch, rows)) in (0..).zip(batches.iter().zip(shards)) {
-            let output =
-                want_loss.then(|| output.clone().inner().narrow(0, rows.start, rows.len()));
-            counts.add(index, self.counts_of(batch, output)?)?;
+            let outputs = &outputs[rows.start * width..rows.end * width];
+            counts.add(index, self.counts_of(batch, outputs, terms.loss_of(rows)))?;
         }
-        let mut sums = counts.finish()?.ok_or(TrainError::EmptyStep { step })?;
 
-        let target = Target::on(&self.device, &all.target);
-        let loss = function.loss(output, target, &all.target, &all.weights);
-        let gradients = GradientsParams::from_grads(loss.backward(), net);
+        let mut sums = counts.finish()?.ok_or(TrainError::EmptyStep { step })?;
         module::add_gradients(net, gradients, &self.info.layout, &mut sums.sum)?;
         Ok(sums)
     }
@@ -124,11 +108,7 @@ fn append(all: &mut Batch, batch: &Batch) {
         (BatchInput::Values(all), BatchInput::Values(new)) => all.extend(new),
         (all, tokens) => all.clone_from(tokens), // the network refuses tokens
     }
-    match (&mut all.target, &batch.target) {
-        (BatchTarget::Classes(all), BatchTarget::Classes(new)) => all.extend(new),
-        (BatchTarget::Values(all), BatchTarget::Values(new)) => all.extend(new),
-        (all, first) => all.clone_from(first),
-    }
+    append_targets(&mut all.target, &batch.target);
     all.weights.extend(&batch.weights);
     all.rows += batch.rows;
 }

@@ -71,3 +71,5 @@ pub(super) const DEPLOYMENT: Table = Table(&[deployment::FIELDS, top::RESOURCES]
 
 pub(super) use dataset::PAGES;
 pub(super) use model::OPTIONS;
+#[cfg(test)]
+pub(super) use program::FIELDS as PROGRAM;

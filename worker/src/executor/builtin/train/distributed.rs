@@ -24,6 +24,7 @@ struct SharedState {
 #[derive(Serialize, Deserialize)]
 struct SharedReport {
     loss: Option<f64>,
+    loss_weight: f64,
     grad_norm: f64,
     lr: f64,
     samples: u64,
@@ -35,6 +36,7 @@ impl SharedReport {
     fn new(report: &StepReport) -> SharedReport {
         SharedReport {
             loss: report.loss,
+            loss_weight: report.loss_weight,
             grad_norm: report.grad_norm,
             lr: report.lr,
             samples: report.samples,
@@ -193,12 +195,14 @@ impl Training<'_> {
 
         let last_report = state.last_report.map(|report| StepReport {
             loss: report.loss,
+            loss_weight: report.loss_weight,
             grad_norm: report.grad_norm,
             lr: report.lr,
             samples: report.samples,
             marks: report.marks,
             metrics: self.models.metrics_of(&report.tally),
             tally: report.tally,
+            ..StepReport::default()
         });
         training_group.keep_report(last_report.clone());
 

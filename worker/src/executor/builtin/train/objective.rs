@@ -3,7 +3,8 @@
 
 use bonfire_domain::scoring::Metric;
 
-use super::{TRAIN_LOSS, Training};
+use super::Training;
+use super::metrics::TRAIN_LOSS;
 
 impl Training<'_> {
     /// Records a value of the objective. Returns whether the value may be the trial's best.
@@ -25,7 +26,7 @@ impl Training<'_> {
     /// A training metric over the current epoch.
     pub(super) fn train_metric(&self, metric: &str) -> Option<f64> {
         if metric == TRAIN_LOSS {
-            return self.totals.mean(metric);
+            return self.totals.loss();
         }
         let name = metric.strip_prefix("train.")?;
         let metrics = self.models.metrics_of(self.totals.tally());

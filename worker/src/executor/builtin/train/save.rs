@@ -23,6 +23,7 @@ impl Training<'_> {
             return Ok(());
         }
 
+        self.add_unread_steps()?;
         let storing = self.trial.outbox.storing();
         self.finish_writing()?;
         let snapshots = self.models.snapshots().map_err(from_train_error)?;

@@ -1,0 +1,143 @@
+//! `trial export` and `sweep export --format tensorboard`: write the metrics and hyperparameters of
+//! trials as event files, with a folder for each trial.
+
+mod events;
+mod folder;
+mod run;
+
+use std::path::{Path, PathBuf};
+
+use bonfire_client::documents::{self, MetricPoint};
+use bonfire_client::{Error, text};
+use bonfire_domain::view::{TrialDocument, run_id};
+use serde_json::json;
+
+use self::events::Scalar;
+use self::run::Run;
+use crate::args::{ExportTrial, Global, TrialFormat};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::{Exit, Outcome};
+use crate::output::progress::Transfer;
+use crate::output::{is_json, note, notices, print_result};
+
+/// What an export has done, for one trial or for several.
+#[derive(Default)]
+struct Exported {
+    /// All points of the trials.
+    points: u64,
+    /// The points that this export has written.
+    added: u64,
+    /// The trials that had other hyperparameters at the last export.
+    changed_trials: u64,
+}
+
+pub async fn export_trial(global: &Global, args: &ExportTrial) -> Outcome {
+    let TrialFormat::Tensorboard = args.format;
+    let link = Link::open(global, IfMissing::Fail).await?;
+    let trial = documents::trial(&link.fleet, &args.trial).await?;
+    let name = trial.row.trial.clone();
+    let mut exported = Exported::default();
+    exported.add(&link, trial, &args.folder).await?;
+
+    let folder = folder_of(&args.folder, &name).display().to_string();
+    let document = json!({
+        "trial": name, "folder": folder, "points": exported.points, "added": exported.added
+    });
+    print_result(&document, || exported.summary(&name, &folder))?;
+    exported.say_how_to_show(&args.folder);
+    Ok(Exit::Done)
+}
+
+pub async fn export_sweep(global: &Global, selector: &str, logdir: &Path) -> Outcome {
+    let link = Link::open(global, IfMissing::Fail).await?;
+    let sweep = documents::sweep(&link.fleet, selector).await?;
+    // TensorBoard can be started on the folder before the sweep has a trial.
+    std::fs::create_dir_all(logdir).map_err(|error| cannot_write(logdir, &error))?;
+
+    let total = sweep.trials.len() as u64;
+    let mut exported = Exported::default();
+    let mut transfer = Transfer::new("exporting", "trials");
+    for (done, row) in (1..).zip(&sweep.trials) {
+        let trial = documents::trial(&link.fleet, &row.trial).await?;
+        exported.add(&link, trial, logdir).await?;
+        transfer.update(done, Some(total));
+    }
+    drop(transfer);
+
+    let folder = logdir.display().to_string();
+    let document = json!({
+        "sweep": sweep.sweep, "folder": folder, "trials": total,
+        "points": exported.points, "added": exported.added
+    });
+    let trials = format!("{} of {}", text::count(total, "trial"), sweep.sweep);
+    print_result(&document, || exported.summary(&trials, &folder))?;
+    exported.say_how_to_show(logdir);
+    Ok(Exit::Done)
+}
+
+impl Exported {
+    /// Writes what the folder of a trial lacks.
+    async fn add(&mut self, link: &Link, trial: TrialDocument, logdir: &Path) -> Result<(), Error> {
+        let name = trial.row.trial;
+        // An older coordinator sends only the parameters.
+        let mut hyperparameters = trial.row.parameters;
+        hyperparameters.extend(trial.hyperparameters);
+        let mut run = Run::with_hyperparameters(events::session_start(&hyperparameters));
+
+        let mut points = documents::metrics(&link.fleet, &name, &[]).await?;
+        while let Some(batch) = points.next().await? {
+            self.points += batch.len() as u64;
+            for point in batch {
+                let scalar = scalar(&point);
+                run.add_scalar(point.key, scalar);
+            }
+        }
+
+        let path = folder_of(logdir, &name);
+        let update = folder::update(&path, &run).map_err(|error| cannot_write(&path, &error))?;
+        self.added += update.points;
+        self.changed_trials += u64::from(update.has_changed_hyperparameters);
+        Ok(())
+    }
+
+    fn summary(&self, source: &str, folder: &str) -> String {
+        if self.added == self.points {
+            let points = text::count(self.points, "point");
+            format!("{points} of {source} written to {folder}")
+        } else {
+            let points = text::count(self.added, "point");
+            format!("{points} of {source} added to {folder}")
+        }
+    }
+
+    fn say_how_to_show(&self, logdir: &Path) {
+        if self.changed_trials > 0 {
+            let trials = text::count(self.changed_trials, "trial");
+            notices(&[format!(
+                "the hyperparameters of {trials} have changed; a running TensorBoard shows the new ones only after its restart"
+            )]);
+        }
+        if !is_json() {
+            let logdir = text::quoted(&logdir.to_string_lossy());
+            note(&format!("show them with: tensorboard --logdir {logdir}"));
+        }
+    }
+}
+
+/// Each trial has its own folder, which TensorBoard shows as a run.
+fn folder_of(logdir: &Path, trial: &str) -> PathBuf {
+    logdir.join(run_id(trial))
+}
+
+fn cannot_write(folder: &Path, error: &std::io::Error) -> Error {
+    Error::failed(format!("cannot write to {}: {error}", folder.display()))
+}
+
+fn scalar(point: &MetricPoint) -> Scalar {
+    let seconds = point.time.as_deref().and_then(documents::seconds);
+    Scalar {
+        step: point.step,
+        value: point.value.map_or(f32::NAN, |value| value as f32),
+        seconds: seconds.unwrap_or(0.0),
+    }
+}

@@ -1,0 +1,80 @@
+//! Replaces the run of a trial that has ended before it reached the last step of a lost attempt.
+//!
+//! MLflow shows the value at the highest step as a run's result, and cannot delete a value. Such a
+//! run would show the lost attempt's value for ever.
+
+use std::collections::BTreeMap;
+
+use tokio::task::spawn_blocking;
+
+use super::progress::RunProgress;
+use crate::controllers::mlflow::bodies::Batch;
+use crate::controllers::mlflow::description::{RUN_KEY_TAG, RunDescription, STATE_TAG};
+use crate::controllers::mlflow::failure::Failure;
+use crate::controllers::mlflow::known_run::{KnownRun, pair};
+use crate::controllers::mlflow::names;
+use crate::controllers::mlflow::run::StoredValues;
+use crate::controllers::mlflow::server::Server;
+use crate::tracking::tracker::Points;
+
+const REPLACED: &str = "replaced";
+
+/// Marks the run as replaced if it has steps beyond the trial's last steps. `run` then has no id,
+/// so that a new run is created.
+pub(super) async fn replace_if_misleading(
+    server: &Server,
+    wanted: &RunDescription,
+    stored: &[StoredValues],
+    run: &mut RunProgress,
+) -> Result<(), Failure> {
+    let Some(id) = run.id.clone() else {
+        return Ok(());
+    };
+    let remote = server.run(&id).await?;
+    let last_steps = last_steps(stored).await?;
+    let is_misleading = remote.data.metrics.iter().any(|metric| {
+        let own_step = last_steps.get(&metric.key);
+        own_step.is_some_and(|own_step| metric.step() > Some(*own_step))
+    });
+
+    let known = KnownRun::from(remote);
+    // The run is already marked if the answer to the last request below was lost.
+    if !known.has_tag(RUN_KEY_TAG, REPLACED) {
+        if !is_misleading || known.is_deleted {
+            run.known.get_or_insert_with(|| Box::new(known));
+            return Ok(());
+        }
+
+        server.set_status(&id, "KILLED", wanted.ended).await?;
+        let batch = Batch {
+            tags: vec![
+                pair("mlflow.runName", &format!("{} ({REPLACED})", wanted.name)),
+                pair(STATE_TAG, REPLACED),
+                pair(RUN_KEY_TAG, REPLACED),
+            ],
+            ..Batch::default()
+        };
+        server.log(&id, &batch).await?;
+    }
+
+    *run = RunProgress::default();
+    Ok(())
+}
+
+/// The last step of each metric of a trial, by the metric's name on the server.
+async fn last_steps(stored: &[StoredValues]) -> Result<BTreeMap<String, u64>, Failure> {
+    // `Points` takes the trial itself before its ancestors.
+    let chain: Vec<_> = stored
+        .iter()
+        .rev()
+        .map(|values| (values.series.clone(), values.last_step))
+        .collect();
+    let reading = spawn_blocking(move || {
+        let points = Points::open(chain).map_err(Failure::other)?;
+        Ok(points
+            .last_steps()
+            .map(|(key, step)| (names::metric_name(key), step))
+            .collect())
+    });
+    reading.await.map_err(Failure::other)?
+}
