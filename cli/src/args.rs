@@ -41,7 +41,7 @@ pub use model::{
 };
 pub use serve::{Coordinator, CoordinatorCommand, Slots, Up, Worker, WorkerCommand};
 pub use sim::{Sim, Trace};
-pub use spec::{SpecArgs, WorkArgs};
+pub use spec::{PlanArgs, SpecArgs, WorkArgs};
 pub use sweep::{
     Cancel, EditSweep, ExportFormat, ExportSweep, ImportanceArgs, ListSweeps, PlotSweep,
     RetrySweep, SortSweeps, Submit, Suggest, SweepCommand, Top,
@@ -295,6 +295,7 @@ pub enum Command {
 }
 
 #[derive(Clone, Debug, Args)]
+#[command(mut_arg("resume", |resume| resume.conflicts_with_all(["interactive", "tty"])))]
 pub struct Run {
     #[command(flatten)]
     pub work: WorkArgs,
@@ -302,10 +303,8 @@ pub struct Run {
     pub console: ConsoleArgs,
     #[command(flatten)]
     pub local: LocalArgs,
-    /// Continue the newest sweep of this spec. You can raise limits and epochs in the spec first,
-    /// and after its end also change ranges or add search.confirm
-    #[arg(long, conflicts_with_all = ["interactive", "tty", "from_checkpoint"])]
-    pub resume: bool,
+    #[command(flatten)]
+    pub plan: PlanArgs,
     /// Train on a cluster such as Slurm, with the [[pools]] of this file (TOML). The jobs end with
     /// this command
     #[arg(long, value_name = "FILE", conflicts_with_all = ["workers", "slots"])]

@@ -3,7 +3,7 @@
 mod diff;
 mod export;
 pub mod feature;
-mod remove;
+pub mod remove;
 mod tree;
 
 use std::path::Path;

@@ -55,7 +55,7 @@ pub fn is_json() -> bool {
     matches!(FORM.get(), Some(OutputForm::Json | OutputForm::Jsonl))
 }
 
-fn is_json_lines() -> bool {
+pub fn is_json_lines() -> bool {
     FORM.get() == Some(&OutputForm::Jsonl)
 }
 

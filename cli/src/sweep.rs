@@ -71,9 +71,16 @@ pub async fn run(global: &Global, command: &SweepCommand) -> Outcome {
             save,
             ..
         }) => cancel::of_user(global, user, *save).await,
-        SweepCommand::Cancel(Cancel { sweep, save, .. }) => {
-            let sweep = sweep.as_deref().unwrap_or_default();
-            control(global, sweep, SweepAction::Cancel { save: *save }).await
+        SweepCommand::Cancel(args) => {
+            let sweep = args.sweep.as_deref().unwrap_or_default();
+            if args.pipeline {
+                cancel::pipeline(global, sweep, args.save).await
+            } else {
+                control(global, sweep, SweepAction::Cancel { save: args.save }).await
+            }
+        }
+        SweepCommand::Delete(args) if args.pipeline => {
+            cancel::delete_pipeline(global, &args.sweep).await
         }
         SweepCommand::Delete(args) => control(global, &args.sweep, SweepAction::Delete).await,
         SweepCommand::Export(args) => export::sweep(global, args).await,
@@ -390,10 +397,7 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
         .iter()
         .for_each(|loss| crate::output::warn_always(loss));
     if deletes {
-        link.local()
-            .iter()
-            .for_each(|local| crate::connect::local::remove_outputs(local.data(), &name));
-        link.set_pool_file(&name, None);
+        forget_deleted(&link, &name);
         let document = json!({ "sweep": name, "deleted": true });
         return print_result(&document, || format!("{name} is deleted"));
     }
@@ -442,6 +446,14 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
     }
 
     Ok(Exit::Done)
+}
+
+/// Removes what this machine still has of a deleted sweep.
+fn forget_deleted(link: &Link, sweep: &str) {
+    if let Some(local) = link.local() {
+        crate::connect::local::remove_outputs(local.data(), sweep);
+    }
+    link.set_pool_file(sweep, None);
 }
 
 /// Returns when a sweep has ended, or if trials are running on workers that are not connected.

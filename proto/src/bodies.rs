@@ -319,6 +319,44 @@ pub struct StepBody {
     pub spec: String,
     pub dataset: Option<bonfire_domain::Digest>,
     pub origin: bonfire_domain::model::origin::Origin,
+    /// The values that the step's file has for the settings that may change later.
+    #[serde(default)]
+    pub submitted: bonfire_domain::model::step_settings::Submitted,
+    /// The sweeps that must have ended before this step starts.
+    #[serde(default)]
+    pub replaced: Vec<String>,
+    /// Earlier sweeps of the step, newest first. The step does not run if one of those sweeps had
+    /// the same inputs.
+    #[serde(default)]
+    pub candidates: Vec<String>,
+}
+
+/// `POST /v1/steps/resume`: all that `--resume` changes. The response has the names of the new
+/// sweeps.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ResumeBody {
+    pub steps: Vec<StepBody>,
+    pub continued: Vec<ContinuedStep>,
+    pub cancelled: Vec<String>,
+    /// The plan only holds if these sweeps have still not started in place,
+    pub not_started: Vec<String>,
+    /// and if these sweeps have still not taken their inputs.
+    pub without_inputs: Vec<String>,
+}
+
+/// A sweep that goes on with its unfinished trials.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ContinuedStep {
+    pub sweep: String,
+    /// The canonical spec of the step's file.
+    pub spec: String,
+    /// The keys, such as `limits.time`, for which the sweep gets the values of that spec.
+    pub steering: Vec<String>,
+    /// More trials or epochs.
+    pub limits: bonfire_domain::spec::Limits,
+    /// Other ranges, as in `sweep edit`.
+    pub edits: Vec<(String, String)>,
+    pub submitted: bonfire_domain::model::step_settings::Submitted,
 }
 
 /// `POST /v1/steps/NAME/rows`: what the hand-over job of a step has imported, and the canonical

@@ -30,6 +30,7 @@ from ._runtime._stopping import should_stop
 _LAZY = {
     "DataLoader": "_reader._loader",
     "Dataset": "_reader._dataset",
+    "Pipeline": "_client._pipeline",
     "Range": "_client._space",
     "Result": "_client._results",
     "Sweep": "_client._results",
@@ -39,6 +40,7 @@ _LAZY = {
     "tune": "_tuning._tune",
 }
 if TYPE_CHECKING:
+    from ._client._pipeline import Pipeline
     from ._client._results import Result, Sweep, TrialError, load
     from ._client._space import Range
     from ._client._sweep import run
@@ -61,6 +63,7 @@ else:
 __all__ = [
     "DataLoader",
     "Dataset",
+    "Pipeline",
     "Range",
     "Result",
     "Sweep",

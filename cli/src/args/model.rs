@@ -145,7 +145,8 @@ pub enum ModelCommand {
 
 #[derive(Clone, Debug, Args)]
 pub struct Register {
-    /// A trial, or a sweep (its best trial); `best` is that of the newest sweep
+    /// A trial, a sweep (its best trial), or the path of a step's input with a built-in model;
+    /// `best` is the best trial of the newest sweep
     pub trial: String,
     /// Name of the registered model; created if it does not exist
     pub name: String,

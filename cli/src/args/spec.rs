@@ -88,6 +88,34 @@ pub struct WorkArgs {
     pub program: Vec<String>,
 }
 
+/// What becomes of the earlier sweeps of a spec.
+#[derive(Clone, Debug, Args)]
+pub struct PlanArgs {
+    /// Continue the newest sweep of this spec. You can raise limits and epochs in the spec first,
+    /// and after its end also change ranges or add search.confirm. Of a pipeline, run only the
+    /// steps that have changed or are unfinished
+    #[arg(long, conflicts_with = "from_checkpoint")]
+    pub resume: bool,
+    /// Run this step of a pipeline again, even if it is unchanged; implies --resume, and may be
+    /// repeated
+    #[arg(long, value_name = "STEP", value_delimiter = ',')]
+    pub rerun: Vec<String>,
+    /// Print which steps of a pipeline would run and why, and start nothing
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+impl PlanArgs {
+    pub fn resumes(&self) -> bool {
+        self.resume || !self.rerun.is_empty()
+    }
+
+    /// Whether an option is given that only steps have.
+    pub fn is_for_steps(&self) -> bool {
+        self.dry_run || !self.rerun.is_empty()
+    }
+}
+
 impl WorkArgs {
     pub fn overrides(&self) -> Vec<(String, String)> {
         let time = self

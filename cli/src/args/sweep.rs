@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::{LocalArgs, SpecArgs, WorkArgs};
+use super::{LocalArgs, PlanArgs, SpecArgs, WorkArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum SweepCommand {
@@ -65,12 +65,14 @@ pub enum SweepCommand {
     Retry(RetrySweep),
     /// Cancel a sweep; it cannot be resumed
     #[command(
-        after_help = "Examples:\n  bonfire sweep cancel digits-k2f --save\n  bonfire sweep cancel --user ann"
+        after_help = "Examples:\n  bonfire sweep cancel digits-k2f --save\n  bonfire sweep cancel --user ann\n  bonfire sweep cancel --pipeline pipeline.yaml"
     )]
     Cancel(Cancel),
     /// Delete a finished sweep with its trials and checkpoints
-    #[command(after_help = "Example:\n  bonfire sweep delete digits-k2f")]
-    Delete(NamedSweep),
+    #[command(
+        after_help = "Examples:\n  bonfire sweep delete digits-k2f\n  bonfire sweep delete --pipeline pipeline.yaml"
+    )]
+    Delete(DeleteSweep),
     /// Export all trials with their parameters, values and final metrics to a file, or for
     /// TensorBoard
     #[command(
@@ -146,6 +148,8 @@ pub struct Submit {
     pub work: WorkArgs,
     #[command(flatten)]
     pub local: LocalArgs,
+    #[command(flatten)]
+    pub plan: PlanArgs,
     /// Show progress until the sweep ends
     #[arg(long)]
     pub follow: bool,
@@ -220,9 +224,23 @@ pub struct Cancel {
     /// Instead, cancel all sweeps of the token with this name
     #[arg(long, value_name = "NAME", conflicts_with = "sweep")]
     pub user: Option<String>,
+    /// Cancel all steps of the sweep's pipeline; with the path of a pipeline's file instead of a
+    /// sweep, all your runs of that file
+    #[arg(long, conflicts_with = "user")]
+    pub pipeline: bool,
     /// Save a checkpoint of each running trial first
     #[arg(long)]
     pub save: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct DeleteSweep {
+    /// Name of the sweep, a unique prefix of it, or `last`
+    pub sweep: String,
+    /// Delete all steps of the sweep's pipeline, and their imported rows; with the path of a
+    /// pipeline's file instead of a sweep, all your runs of that file
+    #[arg(long)]
+    pub pipeline: bool,
 }
 
 #[derive(Clone, Debug, Args)]

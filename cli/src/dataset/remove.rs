@@ -31,6 +31,27 @@ pub async fn dataset(global: &Global, selector: &str) -> Outcome {
     print_deleted(selector, &deleted)
 }
 
+/// Deletes the datasets into which these deleted steps have imported their rows, unless other
+/// sweeps use the rows. Returns the names of the deleted datasets.
+pub async fn rows_of_steps(link: &Link, steps: &[String]) -> Result<Vec<String>, Error> {
+    let mut names = Vec::new();
+    for rows in steps.iter().map(|step| derived_name(step, "-rows")) {
+        names.extend(DERIVED.map(|suffix| derived_name(&rows, suffix)));
+        names.push(rows);
+    }
+    let existing: Vec<DatasetDocument> = documents::get(&link.fleet, documents::DATASETS).await?;
+    names.retain(|name| existing.iter().any(|dataset| dataset.name == *name));
+
+    let mut deleted = Vec::new();
+    for name in names {
+        match delete(link, "dataset", &name).await {
+            Ok(_) => deleted.push(name),
+            Err(failure) => note(&format!("the dataset {name} stays: {}", failure.text)),
+        }
+    }
+    Ok(deleted)
+}
+
 pub async fn view(link: &Link, name: &str) -> Outcome {
     print_deleted(name, &delete(link, "feature", name).await?)
 }

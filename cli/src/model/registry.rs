@@ -59,7 +59,7 @@ pub async fn register(global: &Global, args: &Register, prepare: impl super::Pre
 }
 
 async fn add_version(link: &Link, args: &Register) -> Result<AddedVersion, Error> {
-    let trial = &args.trial;
+    let trial = &checkpoint_of_export(&args.trial)?.unwrap_or_else(|| args.trial.clone());
     let name = &args.name;
     bonfire_client::sweep::own::check(&link.fleet, trial).await?;
     let mut trained = TrainedModel::from_fleet(link, trial).await?;
@@ -82,6 +82,16 @@ async fn add_version(link: &Link, args: &Register) -> Result<AddedVersion, Error
         version: created.model_version,
         trial: trained.description.trial,
     })
+}
+
+/// The checkpoint of an exported model, such as the input of a step. `None` unless `path` is one.
+fn checkpoint_of_export(path: &str) -> Result<Option<String>, Error> {
+    // A folder in the current folder may have the name of a sweep or of a trial.
+    if !path.starts_with(['/', '.']) {
+        return Ok(None);
+    }
+    let description = TrainedModel::from_files(path)?.map(|model| model.description);
+    Ok(description.map(|description| format!("{}@{}", description.trial, description.step)))
 }
 
 /// Stores the files for a new version of the model `name`.

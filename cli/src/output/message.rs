@@ -37,6 +37,8 @@ pub enum MessageKind<'a> {
         /// The lines that people see before the error.
         details: &'a str,
     },
+    /// The sweeps of all steps of a pipeline, in order, also those that stay.
+    Steps { sweeps: &'a [String] },
     /// The command has created this sweep, and follows it now.
     Submitted { sweep: &'a str },
     /// The command has continued this sweep, and follows it now.

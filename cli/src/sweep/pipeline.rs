@@ -1,30 +1,37 @@
 //! `run`, `sweep submit` and `validate` for a file with several specs.
 
+mod history;
 mod resume;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use bonfire_client::sweep::pipeline::{self, find_predecessors};
+use bonfire_client::sweep::own;
+use bonfire_client::sweep::pipeline::{self, as_step, find_predecessors};
+use bonfire_client::sweep::plan::Decision;
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::{Error, ErrorKind, documents, text};
 use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::view::{RelatedSweep, StepDocument, SweepDocument, SweepRow, SweepStatus};
 use serde_json::json;
 
-use self::resume::Plan;
-use crate::args::{Global, LocalArgs, Run};
+use self::resume::{PlannedStep, Resumption, check_forced};
+use crate::args::{Global, LocalArgs, PlanArgs, Run, Submit};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard};
 use crate::output::message::{MessageKind, tell};
 use crate::output::table::{self, Left};
-use crate::output::{hint, print_result};
+use crate::output::{hint, is_json_lines, note, print_result};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt};
 use crate::sweep::run::with_resume;
 use crate::sweep::{spec, validate};
 
+/// How often to ask whether a step has to run.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+
 /// Runs all steps. The exit code is 0 if all have completed.
-pub(super) async fn run(global: &Global, args: &Run, mut files: Vec<SpecFile>) -> Outcome {
+pub(super) async fn run(global: &Global, args: &Run, files: Vec<SpecFile>) -> Outcome {
     if args.console.has_input() {
         return Err(Error::invalid(
             "-i and -t are for one command, and not for a pipeline",
@@ -32,58 +39,163 @@ pub(super) async fn run(global: &Global, args: &Run, mut files: Vec<SpecFile>) -
     }
 
     check(&files)?;
+    check_forced(&args.plan, &files)?;
+    if args.plan.dry_run {
+        return dry_run(global, args.local, &args.plan, files).await;
+    }
+
     Foreground::with_pools(
         global,
         IfMissing::Create,
         args.local,
         args.pool.as_deref(),
         args.store.as_deref(),
-        async |front| {
-            front.kept = find_predecessors(Some(&front.link.fleet), &mut files).await?;
-            let plan = if args.resume {
-                Plan::of(front, &mut files).await?
-            } else {
-                Plan::default()
-            };
-            front.kept.extend(plan.names.values().cloned());
-            let unchanged = plan.unchanged.clone();
-            front.start_workers(None).await?;
-            let names = create(front, &files, plan).await?;
-            front.kept.extend_from_slice(&names);
-            let open: Vec<String> = names
-                .iter()
-                .filter(|name| !unchanged.contains(*name))
-                .cloned()
-                .collect();
-            follow(front, &open).await?;
-            let again = args
-                .work
-                .spec()
-                .map(|spec| with_resume(args, &spec, front.link.flags()));
-            report(front, &names, again.unwrap_or_default()).await
-        },
+        async |front| run_in(front, args, files).await,
     )
     .await
 }
 
-/// Submits all steps, and prints their names.
-pub(super) async fn submit(global: &Global, local: LocalArgs, mut files: Vec<SpecFile>) -> Outcome {
-    check(&files)?;
-    Foreground::with(global, IfMissing::Create, local, async |front| {
-        find_predecessors(Some(&front.link.fleet), &mut files).await?;
-        let names = create(front, &files, Plan::default()).await?;
-        if front.needs_workers().await? {
-            hint(&format!(
-                "no workers are running yet; start some with: bonfire up{}",
-                front.link.flags()
-            ));
+pub(super) async fn run_in(
+    front: &mut Foreground,
+    args: &Run,
+    mut files: Vec<SpecFile>,
+) -> Outcome {
+    let plan = make_plan(front, &args.plan, &mut files).await?;
+    for file in &files {
+        if let Decision::Continues(sweep) = plan.decision(file) {
+            front.use_pools_of(sweep).await?;
         }
-        print_result(
-            &json!({ "steps": read_steps(front, &names).await? }),
-            || names.join("\n"),
-        )
+    }
+    front.start_workers(None).await?;
+    let mut names = create(front, &args.plan, &mut files, &plan).await?;
+    front.kept.extend_from_slice(&names);
+
+    let stays = |file: &SpecFile| matches!(plan.decision(file), Decision::Stays(_));
+    let steps = names.iter_mut().zip(&files);
+    let open = steps.filter(|(_, file)| !stays(file)).map(|(name, _)| name);
+    follow(front, open.collect()).await?;
+    let again = args
+        .work
+        .spec()
+        .map(|spec| with_resume(args, &spec, front.link.flags()));
+    report(front, &names, again.unwrap_or_default()).await
+}
+
+/// Whether the specs of a command are treated as steps.
+pub(super) fn are_steps(files: &[SpecFile], args: &PlanArgs) -> bool {
+    args.is_for_steps() || files.iter().any(|file| file.spec.step.file.is_some())
+}
+
+/// The only spec of a file as a step, if its last sweep was a step of a pipeline in that file.
+pub(super) async fn last_step_left(
+    front: &Foreground,
+    file: &SpecFile,
+) -> Result<Option<Vec<SpecFile>>, Error> {
+    let is_namesake = |row: &SweepRow| {
+        let name = row.sweep.rsplit_once('-');
+        name.is_some_and(|(name, _)| name == file.spec.name)
+    };
+    let rows = own::sweeps(&front.link.fleet).await?;
+    let Some(last) = rows.into_iter().rfind(is_namesake) else {
+        return Ok(None);
+    };
+    let step = as_step(file.clone());
+    let stored = documents::spec(&front.link.fleet, &last.sweep).await;
+    let is_step = stored.is_ok_and(|stored| stored.step.file == step.spec.step.file);
+    Ok(is_step.then(|| vec![step]))
+}
+
+/// Submits all steps, and prints their names.
+pub(super) async fn submit(global: &Global, args: &Submit, files: Vec<SpecFile>) -> Outcome {
+    check(&files)?;
+    check_forced(&args.plan, &files)?;
+    if args.plan.dry_run {
+        return dry_run(global, args.local, &args.plan, files).await;
+    }
+
+    let work = async |front: &mut Foreground| submit_in(front, &args.plan, files).await;
+    Foreground::with(global, IfMissing::Create, args.local, work).await
+}
+
+pub(super) async fn submit_in(
+    front: &mut Foreground,
+    args: &PlanArgs,
+    mut files: Vec<SpecFile>,
+) -> Outcome {
+    let plan = make_plan(front, args, &mut files).await?;
+    let names = create(front, args, &mut files, &plan).await?;
+    if front.needs_workers().await? {
+        hint(&format!(
+            "no workers are running yet; start some with: bonfire up{}",
+            front.link.flags()
+        ));
+    }
+    print_result(
+        &json!({ "steps": read_steps(front, &names).await? }),
+        || names.join("\n"),
+    )
+}
+
+/// Prints the plan, and neither starts nor changes a sweep.
+async fn dry_run(
+    global: &Global,
+    local: LocalArgs,
+    args: &PlanArgs,
+    mut files: Vec<SpecFile>,
+) -> Outcome {
+    for file in &mut files {
+        file.is_outdated = true;
+    }
+    let mut has_fleet = false;
+    let planned = Foreground::with(global, IfMissing::Fail, local, async |front| {
+        has_fleet = true;
+        make_plan(front, args, &mut files).await
+    });
+    let plan = match planned.await {
+        Err(failure) if failure.kind == ErrorKind::NotFound && !has_fleet => {
+            find_predecessors(None, &mut files).await?;
+            Resumption::fresh(&files, "it has not run before")
+        }
+        plan => plan?,
+    };
+
+    let steps: Vec<PlannedStep> = files.iter().map(|file| plan.describe(file)).collect();
+    steps.iter().for_each(PlannedStep::warn_of_doubts);
+    plan.note_removed_steps();
+    print_result(&json!({ "steps": steps }), || {
+        let lines: Vec<&str> = steps.iter().map(|step| step.text.as_str()).collect();
+        lines.join("\n")
     })
-    .await
+}
+
+async fn make_plan(
+    front: &mut Foreground,
+    args: &PlanArgs,
+    files: &mut [SpecFile],
+) -> Result<Resumption, Error> {
+    // Only an option has made this spec a step.
+    if let [file] = files
+        && file.spec.step.file.is_none()
+    {
+        if args.resumes() && last_step_left(front, file).await?.is_none() {
+            let text = format!(
+                "{} has not run as a pipeline, so --rerun and --dry-run have no steps to judge",
+                file.path.display()
+            );
+            let hint =
+                "continue its sweep with only --resume, or start a new sweep without --resume";
+            return Err(Error::invalid(text).hint(hint));
+        }
+        *file = as_step(file.clone());
+    }
+
+    front.kept = find_predecessors(Some(&front.link.fleet), files).await?;
+    if !args.resumes() {
+        return Ok(Resumption::fresh(files, "the command has no --resume"));
+    }
+    let plan = Resumption::of(front, files, &args.rerun).await?;
+    front.kept.extend(plan.sweeps().cloned());
+    Ok(plan)
 }
 
 /// Checks all steps, as far as that is possible before their inputs exist.
@@ -113,15 +225,20 @@ fn check(files: &[SpecFile]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Submits the steps that the plan does not keep. Returns the sweeps of all steps.
+/// Carries out the plan. Returns the sweeps of all steps.
 async fn create(
     front: &mut Foreground,
-    files: &[SpecFile],
-    mut plan: Plan,
+    args: &PlanArgs,
+    files: &mut [SpecFile],
+    plan: &Resumption,
 ) -> Result<Vec<String>, Error> {
+    let mut names = plan.names();
+    for file in files.iter_mut() {
+        file.spec.step.rename(&names);
+    }
     let new: Vec<&SpecFile> = files
         .iter()
-        .filter(|file| !plan.names.contains_key(&file.spec.name))
+        .filter(|file| plan.decision(file).needs_new_sweep())
         .collect();
     for file in &new {
         front
@@ -130,38 +247,59 @@ async fn create(
             .map_err(|failure| failure.context(&file.spec.name))?;
     }
 
-    let mut submissions = Vec::new();
+    let mut body = plan.request(files);
     for file in &new {
         let submission = spec::prepare(&front.link, file).await?;
         validate::show_submission(&submission);
-        submissions.push(submission);
+        let mut step = pipeline::step_body(file, submission)?;
+        plan.complete(file, &mut step);
+        body.steps.push(step);
     }
+    let created = pipeline::submit(&front.link, &body).await?;
 
-    // This comes first, since a new follower of an ended sweep would start at once with the old
-    // results.
-    plan.apply(front, files).await?;
-    for (file, sweep) in new
+    let steps = new.iter().map(|file| file.spec.name.clone());
+    names.extend(steps.zip(created.clone()));
+    let sweeps: Vec<String> = files
         .iter()
-        .zip(pipeline::submit(&front.link, submissions).await?)
-    {
-        tell(
-            &MessageKind::Submitted { sweep: &sweep },
-            &format!("{sweep} is submitted to {}", front.link.place()),
-        );
-        plan.names.insert(file.spec.name.clone(), sweep);
+        .filter_map(|file| names.remove(&file.spec.name))
+        .collect();
+    if is_json_lines() {
+        tell(&MessageKind::Steps { sweeps: &sweeps }, "");
     }
-
-    Ok(files
-        .iter()
-        .filter_map(|file| plan.names.remove(&file.spec.name))
-        .collect())
+    if args.resumes() {
+        for step in files.iter().map(|file| plan.describe(file)) {
+            note(&step.text);
+            step.warn_of_doubts();
+        }
+        plan.note_removed_steps();
+    }
+    for sweep in &created {
+        let text = format!("{sweep} is submitted to {}", front.link.place());
+        tell(&MessageKind::Submitted { sweep }, &text);
+    }
+    Ok(sweeps)
 }
 
 /// Shows one step after the other, each after its hand-over job. Steps that do not wait for each
-/// other run at the same time all the same.
-async fn follow(front: &mut Foreground, names: &[String]) -> Result<(), Error> {
-    for name in names {
-        let row = read_row(front, name).await?;
+/// other run at the same time all the same. A step that need not run gets the name of the sweep
+/// that has its results.
+async fn follow(front: &mut Foreground, mut names: Vec<&mut String>) -> Result<(), Error> {
+    for index in 0..names.len() {
+        let Some(mut row) = wait_for_comparison(front, names[index]).await? else {
+            return Ok(());
+        };
+        if let Some(kept) = row.step.as_ref().and_then(|step| step.kept.clone()) {
+            row = read_row(front, &kept).await?;
+            let is_completed = row.state == SweepStatus::Completed;
+            let goes_on = if is_completed { "stays" } else { "continues" };
+            note(&format!("{kept} {goes_on}: its inputs are unchanged"));
+            *names[index] = kept;
+            if is_completed {
+                continue;
+            }
+        }
+
+        let name = &row.sweep;
         let before = row
             .step
             .into_iter()
@@ -173,7 +311,8 @@ async fn follow(front: &mut Foreground, names: &[String]) -> Result<(), Error> {
             match ending.why {
                 EndReason::Detached => return Ok(()),
                 EndReason::Paused if ending.document.state == SweepStatus::Paused => {
-                    return pause_others(front, names).await;
+                    let names: Vec<String> = names.iter().map(|name| (*name).clone()).collect();
+                    return pause_others(front, &names).await;
                 }
                 // A job in place waits for its owner, and so do its followers.
                 EndReason::Paused => return Ok(()),
@@ -182,6 +321,28 @@ async fn follow(front: &mut Foreground, names: &[String]) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// Waits until it is known whether a step runs, unless that needs a user. `None` after Ctrl-C.
+async fn wait_for_comparison(
+    front: &mut Foreground,
+    name: &str,
+) -> Result<Option<SweepRow>, Error> {
+    loop {
+        let row = read_row(front, name).await?;
+        let is_undecided = |step: &StepDocument| {
+            let mut predecessors = step.predecessors.iter();
+            let is_paused = predecessors.any(|one| one.state == SweepStatus::Paused);
+            step.compares_inputs && step.blocked.is_none() && !is_paused
+        };
+        if !row.step.as_ref().is_some_and(is_undecided) {
+            return Ok(Some(row));
+        }
+        tokio::select! {
+            () = front.signals.next() => return Ok(None),
+            () = tokio::time::sleep(POLL_EVERY) => {}
+        }
+    }
 }
 
 async fn follow_step(front: &mut Foreground, name: &str) -> Result<Ending, Error> {

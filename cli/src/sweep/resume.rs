@@ -2,6 +2,7 @@
 //! it.
 
 mod mismatch;
+pub(super) mod step;
 
 use std::collections::BTreeMap;
 
@@ -44,10 +45,6 @@ impl Match {
     pub fn adds_work(&self) -> bool {
         !self.limits.is_empty() || self.edits.iter().any(|edits| !edits.is_empty())
     }
-
-    pub fn lowers_limits(&self) -> bool {
-        !self.limits.is_empty() && self.limits.raise(&self.spec).is_err()
-    }
 }
 
 /// Continues the newest sweep with the same spec. It first gets raised limits, and another priority
@@ -57,18 +54,23 @@ impl Match {
 /// # Errors
 /// Exit 3 if there is none, 2 if limits were lowered, or the fleet's refusal.
 pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Error> {
+    let row = prepare(front, file).await?;
+    run::continue_sweep(front, &row).await
+}
+
+/// Like [`resume`], but neither starts nor follows the sweep.
+pub(super) async fn prepare(front: &mut Foreground, file: &SpecFile) -> Result<SweepRow, Error> {
     let rows = own::sweeps(&front.link.fleet).await?;
     let mut mismatches = Vec::new();
     let Some(matched) = search(front, file, &rows, &mut mismatches).await? else {
         file.check_data()?; // a problem in the spec is the more useful error
         return Err(mismatch::error(&front.link, file, &mismatches));
     };
-    let row = update(front, file, matched).await?;
-    run::continue_sweep(front, &row).await
+    update(front, file, matched).await
 }
 
 /// Gives a sweep the limits and the search of the file.
-pub(super) async fn update(
+async fn update(
     front: &mut Foreground,
     file: &SpecFile,
     matched: Match,
@@ -173,7 +175,7 @@ pub async fn find_exact(
 }
 
 /// Whether the files of a program have changed since its sweep was submitted.
-pub(super) fn has_other_files(file: &SpecFile, stored: &Spec) -> Result<bool, Error> {
+fn has_other_files(file: &SpecFile, stored: &Spec) -> Result<bool, Error> {
     let Some(program) = &stored.program else {
         return Ok(false);
     };
@@ -189,19 +191,11 @@ pub(super) fn has_other_files(file: &SpecFile, stored: &Spec) -> Result<bool, Er
 /// another search.
 async fn find(front: &mut Foreground, file: &SpecFile) -> Result<Option<Match>, Error> {
     let rows = own::sweeps(&front.link.fleet).await?;
-    find_among(front, file, &rows).await
+    search(front, file, &rows, &mut Vec::new()).await
 }
 
-/// Like [`find`]. `rows`: oldest first.
-pub(super) async fn find_among(
-    front: &mut Foreground,
-    file: &SpecFile,
-    rows: &[SweepRow],
-) -> Result<Option<Match>, Error> {
-    search(front, file, rows, &mut Vec::new()).await
-}
-
-/// Like [`find_among`]. Adds the sweeps with the same name that do not match to `mismatches`.
+/// Like [`find`]. `rows`: oldest first. Adds the sweeps with the same name that do not match to
+/// `mismatches`.
 async fn search(
     front: &mut Foreground,
     file: &SpecFile,
@@ -215,7 +209,14 @@ async fn search(
     let mut manifests = BTreeMap::new();
     let is_candidate = |row: &&SweepRow| row.sweep.starts_with(&file.spec.name);
     for row in rows.iter().rev().filter(is_candidate).cloned() {
-        match compare(front, file, &written, row, &mut manifests).await? {
+        let stored = Stored {
+            text: documents::spec_text(&front.link.fleet, &row.sweep).await?,
+            // Other ranges may be those from before an edit, which must not be undone while the
+            // sweep runs.
+            takes_ranges: !is_open(&row),
+            row,
+        };
+        match compare(front, file, &written, stored, &mut manifests).await? {
             Ok(matched) => matches.push(matched),
             Err(mismatch) => mismatches.push(mismatch),
         }
@@ -233,17 +234,30 @@ fn distance(to: &Match) -> (bool, bool, bool) {
     (to.edits.is_some(), has_limits, to.steering.differs)
 }
 
+/// A sweep that is compared with a file.
+struct Stored {
+    row: SweepRow,
+    /// The sweep's canonical spec.
+    text: String,
+    /// Whether the sweep may continue with other ranges.
+    takes_ranges: bool,
+}
+
 /// Compares the spec of a sweep with the file. The inner error says why the sweep cannot continue
 /// with the file. Adds the manifest of its dataset to `manifests`.
 async fn compare(
     front: &Foreground,
     file: &SpecFile,
     written: &SpecText,
-    row: SweepRow,
+    stored: Stored,
     manifests: &mut BTreeMap<Digest, DatasetManifest>,
 ) -> Result<Result<Match, Mismatch>, Error> {
     let fleet = &front.link.fleet;
-    let text = documents::spec_text(fleet, &row.sweep).await?;
+    let Stored {
+        row,
+        text,
+        takes_ranges,
+    } = stored;
     let Ok(spec) = Spec::from_canonical(&text) else {
         return Ok(Err(Mismatch::of(&row, &file.spec))); // it was written by a later release
     };
@@ -320,9 +334,7 @@ async fn compare(
     let steering = steering::take(&mut wanted, &spec, written);
     let found = match written.continues(&text, &wanted) {
         Some(limits) => Some((limits, None)),
-        // Other ranges may be those from before an edit, which must not be undone while the sweep
-        // runs.
-        None if is_open(&row) => None,
+        None if !takes_ranges => None,
         None => written
             .edits(&text, &wanted)
             .map(|(limits, edits)| (limits, Some(edits))),

@@ -17,7 +17,7 @@ use crate::connect::local::is_listening;
 use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept};
 use crate::output::message::{MessageKind, tell};
-use crate::output::{hint, is_json, json, print, table, warn_always};
+use crate::output::{hint, is_json, json, print, print_result, table, warn_always};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 use crate::sweep::{has_files, idle_gpus, optimism, pipeline, refit, resume, spec, unfinished};
 
@@ -43,7 +43,7 @@ pub async fn run(global: &Global, args: &Run) -> Outcome {
 }
 
 async fn run_files(global: &Global, args: &Run, mut files: Vec<SpecFile>) -> Outcome {
-    if files.len() > 1 {
+    if pipeline::are_steps(&files, &args.plan) {
         return pipeline::run(global, args, files).await;
     }
 
@@ -54,11 +54,11 @@ async fn run_files(global: &Global, args: &Run, mut files: Vec<SpecFile>) -> Out
     }
 
     spec::warn(&file);
-    if !args.resume {
+    if !args.plan.resume {
         file.check_data()?; // when resuming, the rows were already uploaded
     }
 
-    let if_missing = if args.resume {
+    let if_missing = if args.plan.resume {
         IfMissing::Fail
     } else {
         IfMissing::Create
@@ -70,6 +70,11 @@ async fn run_files(global: &Global, args: &Run, mut files: Vec<SpecFile>) -> Out
         args.pool.as_deref(),
         args.store.as_deref(),
         async |front| {
+            if args.plan.resume
+                && let Some(steps) = pipeline::last_step_left(front, &file).await?
+            {
+                return pipeline::run_in(front, args, steps).await;
+            }
             front.is_job = args.work.spec().is_none();
             front.kept =
                 find_predecessors(Some(&front.link.fleet), std::slice::from_mut(&mut file)).await?;
@@ -77,7 +82,7 @@ async fn run_files(global: &Global, args: &Run, mut files: Vec<SpecFile>) -> Out
                 let name = submit_to_workers(front, &file).await?;
                 return super::console::follow(front, &name, console).await;
             }
-            let ending = if args.resume {
+            let ending = if args.plan.resume {
                 resume::resume(front, &file).await?
             } else {
                 start(front, &file).await?
@@ -105,7 +110,7 @@ pub async fn submit(global: &Global, args: &Submit) -> Outcome {
         let run = Run {
             work: args.work.clone(),
             local: args.local,
-            resume: false,
+            plan: args.plan.clone(),
             pool: None,
             store: None,
             mlflow: None,
@@ -116,9 +121,41 @@ pub async fn submit(global: &Global, args: &Submit) -> Outcome {
     check_not_lost(global).await?;
     let files = spec::read_work(&args.work)?;
     match &files[..] {
-        [file] => submit_file(global, file, args.local).await,
-        _ => pipeline::submit(global, args.local, files).await,
+        [file] if !pipeline::are_steps(&files, &args.plan) => {
+            if args.plan.resume {
+                resume_file(global, file, args).await
+            } else {
+                submit_file(global, file, args.local).await
+            }
+        }
+        _ => pipeline::submit(global, args, files).await,
     }
+}
+
+/// `sweep submit --resume` for one spec.
+async fn resume_file(global: &Global, file: &SpecFile, args: &Submit) -> Outcome {
+    spec::warn(file);
+    Foreground::with(global, IfMissing::Fail, args.local, async |front| {
+        if let Some(steps) = pipeline::last_step_left(front, file).await? {
+            return pipeline::submit_in(front, &args.plan, steps).await;
+        }
+        let mut file = file.clone();
+        find_predecessors(Some(&front.link.fleet), std::slice::from_mut(&mut file)).await?;
+        let row = resume::prepare(front, &file).await?;
+        let name = &row.sweep;
+        if row.state.is_open() {
+            documents::control(&front.link.fleet, name, SweepAction::Resume).await?;
+            if front.needs_workers().await? {
+                let flags = front.link.flags();
+                hint(&format!(
+                    "no workers are running yet; start some with: bonfire up{flags}"
+                ));
+            }
+        }
+        let document = documents::sweep(&front.link.fleet, name).await?;
+        print_result(&document, || name.clone())
+    })
+    .await
 }
 
 /// A job has neither the address nor a token of its fleet. Its sweep would go into a new data

@@ -139,13 +139,22 @@ pub(crate) async fn spec_for_log(
     context: &Context,
     request: &Submit,
 ) -> Result<String, CommandError> {
+    spec_for_log_after(context, request, &[]).await
+}
+
+/// Like [`spec_for_log`], for a sweep that also waits for the end of the sweeps `replaced`.
+pub(crate) async fn spec_for_log_after(
+    context: &Context,
+    request: &Submit,
+    replaced: &[String],
+) -> Result<String, CommandError> {
     check_name(&request.name)?;
     let mut text = request.spec.clone();
 
     // An unreadable spec is passed through here, because the command refuses it later.
     if let Ok(sent_spec) = Spec::from_canonical(&text) {
         let mut spec = sent_spec.clone();
-        super::personal_sweeps::complete(context, &mut spec).await?;
+        super::personal_sweeps::complete(context, &mut spec, replaced).await?;
         super::owners::limit_time(context, &mut spec)?;
         if spec != sent_spec {
             text = spec.canonical();

@@ -20,7 +20,13 @@ const SCHEDULING_KEYS: [&str; 2] = ["resources.priority", "limits.time"];
 
 /// Sets the fields of a new program that only the coordinator may choose: the account (always the
 /// caller's), the idle limit, and the time of submission. Then checks the program.
-pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), CommandError> {
+///
+/// - `replaced`: sweeps that will have ended before the program starts.
+pub(crate) async fn complete(
+    context: &Context,
+    spec: &mut Spec,
+    replaced: &[String],
+) -> Result<(), CommandError> {
     let Some(program) = &mut spec.program else {
         return Ok(());
     };
@@ -54,6 +60,7 @@ pub(crate) async fn complete(context: &Context, spec: &mut Spec) -> Result<(), C
         .predecessors()
         .into_iter()
         .map(|(_, name)| name.to_owned())
+        .chain(replaced.iter().cloned())
         .collect();
     check_files_are_free(context, program, None, predecessors).await
 }
@@ -64,7 +71,7 @@ fn refuse(key: &str, text: &str) -> Result<(), CommandError> {
 
 /// Refuses a program that runs in place (`--here`) if a sweep other than `own_id` may still save to
 /// the same files.
-async fn check_files_are_free(
+pub(super) async fn check_files_are_free(
     context: &Context,
     program: &Program,
     own_id: Option<SweepId>,

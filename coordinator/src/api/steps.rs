@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::access::caller::user;
 use crate::api::commands::{
-    CommandError, NAME_ATTEMPTS_MAX, SUFFIX_CHARS, find, random_suffix, spec_for_log,
+    CommandError, NAME_ATTEMPTS_MAX, SUFFIX_CHARS, find, random_suffix, spec_for_log_after,
 };
 use crate::api::context::Context;
 use crate::app::AppError;
@@ -38,13 +38,7 @@ pub(crate) async fn submit(
 ) -> Result<Vec<String>, CommandError> {
     let mut suffix_chars = SUFFIX_CHARS;
     loop {
-        let ids: Vec<u64> = requests.iter().map(|request| request.request_id).collect();
-        let created = context.app.read_local(move |view| {
-            ids.into_iter()
-                .map(|id| Some(view.cluster.sweep_requested(id)?.name.clone()))
-                .collect()
-        });
-        if let Some(full_names) = created.await? {
+        if let Some(full_names) = created(context, requests).await? {
             return Ok(full_names);
         }
 
@@ -61,20 +55,49 @@ pub(crate) async fn submit(
     }
 }
 
+/// The names of the sweeps, if all of these requests have created one.
+pub(super) async fn created(
+    context: &Context,
+    requests: &[Submit],
+) -> Result<Option<Vec<String>>, AppError> {
+    let ids: Vec<u64> = requests.iter().map(|request| request.request_id).collect();
+    let created = context.app.read_local(move |view| {
+        ids.into_iter()
+            .map(|id| Some(view.cluster.sweep_requested(id)?.name.clone()))
+            .collect()
+    });
+    created.await
+}
+
 pub(crate) async fn command(
     context: &Context,
     requests: &[Submit],
     suffix: &str,
 ) -> Result<Command, CommandError> {
+    Ok(Command::SubmitSteps {
+        steps: new_steps(context, requests, &[], suffix).await?,
+        at: context.clock.wall(),
+    })
+}
+
+/// - `replaced`: for each request, the sweeps that end before its step starts.
+pub(super) async fn new_steps(
+    context: &Context,
+    requests: &[Submit],
+    replaced: &[Vec<String>],
+    suffix: &str,
+) -> Result<Vec<NewStep>, CommandError> {
+    super::inputs::switch_on(context).await?;
     let mut earlier_steps = BTreeMap::new();
     let mut steps = Vec::new();
-    for request in requests {
+    for (index, request) in requests.iter().enumerate() {
         let name = if request.fixed_name {
             request.name.clone()
         } else {
             format!("{}-{suffix}", request.name)
         };
-        let step = new_step(context, request, name, &mut earlier_steps).await;
+        let replaced = replaced.get(index).map_or(&[][..], Vec::as_slice);
+        let step = new_step(context, request, name, replaced, &mut earlier_steps).await;
         steps.push(step.map_err(|error| {
             if requests.len() > 1 {
                 with_step_name(&request.name, error)
@@ -84,10 +107,7 @@ pub(crate) async fn command(
         })?);
     }
 
-    Ok(Command::SubmitSteps {
-        steps,
-        at: context.clock.wall(),
-    })
+    Ok(steps)
 }
 
 /// Adds the name of the step to an error about problems in the step's spec.
@@ -103,6 +123,7 @@ async fn new_step(
     context: &Context,
     request: &Submit,
     name: String,
+    replaced: &[String],
     earlier_steps: &mut BTreeMap<String, Predecessor>,
 ) -> Result<NewStep, CommandError> {
     let mut spec = Spec::from_canonical(&request.spec)
@@ -172,12 +193,13 @@ async fn new_step(
     let step = NewStep {
         request: request.request_id,
         name: name.clone(),
-        spec: spec_for_log(
+        spec: spec_for_log_after(
             context,
             &Submit {
                 spec: spec.canonical(),
                 ..request.clone()
             },
+            replaced,
         )
         .await?,
         dataset: request.dataset,
@@ -212,7 +234,7 @@ async fn existing_predecessor(
         only_reads: false,
     };
     let lookup = find(context, move |cluster| {
-        let id = selector::sweep(cluster, &requester.sweep(cluster, &selector)?)?;
+        let id = selector::sweep_with_trials(cluster, &requester.sweep(cluster, &selector)?)?;
         Ok(cluster.sweep(id).map(|sweep| Predecessor {
             name: sweep.name.clone(),
             spec: Arc::clone(&sweep.spec),

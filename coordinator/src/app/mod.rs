@@ -73,14 +73,24 @@ impl std::fmt::Debug for App {
 impl App {
     /// Proposes a command and waits until it is applied.
     pub(crate) async fn propose(&self, command: Command) -> Result<Vec<Effect>, AppError> {
-        let command = match caller() {
+        self.propose_all(vec![command]).await
+    }
+
+    /// Proposes commands as one entry, so that nothing happens between them. If one command is
+    /// refused, the others still take effect.
+    pub(crate) async fn propose_all(
+        &self,
+        commands: Vec<Command>,
+    ) -> Result<Vec<Effect>, AppError> {
+        let with_caller = |command| match caller() {
             Some(token_name) if audit_entry_of(&command).is_some() => Command::By {
                 who: token_name,
                 command: Box::new(command),
             },
             _ => command,
         };
-        self.append(command::encode(&[command])).await
+        let commands: Vec<Command> = commands.into_iter().map(with_caller).collect();
+        self.append(command::encode(&commands)).await
     }
 
     /// Proposes a change of the runs database, and waits until a majority of the coordinators has
@@ -182,8 +192,11 @@ impl App {
     pub(crate) async fn snapshot_of(&self, name: &str) -> Result<Cluster, AppError> {
         let name = name.to_owned();
         self.read(move |view| match selector::sweep(view.cluster, &name) {
-            Ok(id) => view.cluster.excerpt(id),
-            Err(_) => view.cluster.clone(),
+            // The trials of a step that did not need to run are in another sweep.
+            Ok(id) if selector::sweep_with_trials(view.cluster, &name).ok() == Some(id) => {
+                view.cluster.excerpt(id)
+            }
+            _ => view.cluster.clone(),
         })
         .await
     }

@@ -1,6 +1,7 @@
 //! Blob storage: where blobs are kept, which blobs are in use, and how unused blobs are deleted.
 
 pub(crate) mod backup;
+mod checkpoint_files;
 pub(crate) mod janitor;
 pub(crate) mod missing_blobs;
 mod packed_outputs;

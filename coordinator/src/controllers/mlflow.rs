@@ -17,7 +17,7 @@ mod server;
 mod turn;
 mod values;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bonfire_domain::cluster::{Cluster, Sweep};
@@ -71,7 +71,8 @@ pub(crate) struct Mlflow {
     parts: Arc<MlflowParts>,
     statuses: Arc<Mutex<BTreeMap<SweepId, SweepStatus>>>,
     /// The sweeps that a user has asked for, and that have not been compared with the server since.
-    requested: Arc<Mutex<BTreeSet<SweepId>>>,
+    /// With each sweep, whether a part of it may have been sent before.
+    requested: Arc<Mutex<BTreeMap<SweepId, bool>>>,
 }
 
 /// What the last turn of a sweep has found.
@@ -122,6 +123,7 @@ impl Mlflow {
         });
         let (name, experiment, earlier) = read.await?.ok_or(SendError::Deleted)?;
 
+        let is_known_to_server = earlier.is_some();
         let record = match earlier {
             Some(earlier) if earlier.server == server.address() => MlflowRecord {
                 sent: None,
@@ -141,7 +143,7 @@ impl Mlflow {
         };
         self.store_record(id, record).await?;
 
-        lock(&self.requested).insert(id);
+        lock(&self.requested).insert(id, is_known_to_server);
         self.update_status(id, |status| status.failure = None);
         Ok(name)
     }
@@ -200,7 +202,7 @@ impl Mlflow {
 
         let batches = self.parts.tracker.count_batches(Some(id)).await.ok()?;
         let revision = sweep.results_revision(batches.iter().map(|(_, count)| count).sum());
-        let is_requested = lock(&self.requested).contains(&id);
+        let is_requested = lock(&self.requested).contains_key(&id);
         let mut document = MlflowDocument {
             complete: revision.is_some() && revision == record.sent && !is_requested,
             sending: self.address() == Some(&record.server),

@@ -394,6 +394,7 @@ fn spawn_controllers(
         tokio::spawn(notifications::run(app.clone(), stop.clone())),
         tokio::spawn(context.mlflow.clone().run(stop.clone())),
         tokio::spawn(deployment_controller),
+        tokio::spawn(super::held_steps::run(context.clone())),
         tokio::spawn(retrainer.run(stop.clone())),
     ];
     // Keep renewing the lease on the object store.

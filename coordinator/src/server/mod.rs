@@ -4,6 +4,7 @@ pub(crate) mod accept;
 pub(crate) mod connections;
 pub(crate) mod disk;
 mod full_disk;
+mod held_steps;
 pub(crate) mod leader_services;
 pub(crate) mod listen;
 pub(crate) mod running;

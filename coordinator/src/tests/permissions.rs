@@ -155,7 +155,7 @@ async fn every_route_has_a_row_and_follows_it() {
 const OPEN_TO_SUBMITTERS: &str = "
     PUT /v1/blobs/: digest
     POST /bonfire.v1.Control/: Submit ControlSweep ControlTrial Fork Change Ask Tell AddDataset AddArtifact DeleteCheckpoint Attach
-    POST /v1/: steps sweeps sweeps/a/ask sweeps/a/cancel trials/a/0/tell trials/sweep/number/repeat
+    POST /v1/: steps steps/resume steps/runs sweeps sweeps/a/ask sweeps/a/cancel trials/a/0/tell trials/sweep/number/repeat
     GET /v1/sources/: dataset dataset/consent
     PUT /v1/: sources/dataset features/view
     DELETE /v1/: datasets/name features/view

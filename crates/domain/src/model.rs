@@ -18,6 +18,8 @@ pub mod place;
 pub mod reason;
 pub mod seed_comparison;
 pub mod settings;
+pub mod step_files;
+pub mod step_settings;
 pub mod time;
 pub mod time_use;
 pub mod unschedulable;

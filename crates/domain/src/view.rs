@@ -26,6 +26,7 @@ pub mod selector;
 mod space;
 mod stages;
 mod status;
+mod step_runs;
 mod steps;
 mod suggestions;
 mod trial;
@@ -76,6 +77,7 @@ pub use sample::keep_sample;
 pub use space::SpaceDocument;
 pub use stages::StageDocument;
 pub use status::{SweepStatus, TrialStatus};
+pub use step_runs::{StepRun, StepRuns, StepRunsQuery, step_runs};
 pub use steps::{RelatedSweep, StepDocument, steps};
 pub use suggestions::{
     NeighbourDocument, SUGGESTIONS_MAX, SuggestionDocument, SuggestionsDocument, suggestions,

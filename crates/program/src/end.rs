@@ -109,6 +109,9 @@ impl ProgramSupervisor<'_> {
         if self.running.folder.is_in_place() && self.trial.is_reporter() {
             self.running.collect_outputs();
         }
+        if let Some(files) = &self.running.step_files {
+            files.end(self.trial, self.running.program);
+        }
 
         let end = match stop {
             Some(_)

@@ -15,6 +15,7 @@ mod report;
 mod save;
 mod shells;
 mod start;
+mod step_files;
 mod team;
 
 use std::time::Duration;

@@ -49,6 +49,7 @@ use crate::save::saver::CheckpointSaver;
 use crate::save::shards::CheckpointWriter;
 use crate::save::watch::{self, CheckpointWatcher};
 use crate::save::watched::WatchedCheckpoints;
+use crate::step_files::StepFiles;
 use crate::team::link::MemberLink;
 use crate::team::machines::ColocatedMembers;
 use crate::team::{LinkCancellation, TeamMembership};
@@ -108,6 +109,7 @@ pub(super) fn start<'a>(
         link.as_mut().map(|(link, _)| link),
     )?;
     let initial_files = launch.enter_user_folder(origin.as_ref())?;
+    let step_files = StepFiles::start(trial, program, sweep);
     let resume = launch
         .variables
         .0
@@ -118,7 +120,7 @@ pub(super) fn start<'a>(
         sweep,
         &trial.begin.order.parameters,
         resume.map(Path::new),
-        local.inputs_folder.as_deref(),
+        &local.input_placeholders(sweep),
     );
     if Torchrun::find(&program.command)
         .is_some_and(|torchrun| !torchrun.port_arguments().is_empty())
@@ -199,6 +201,7 @@ pub(super) fn start<'a>(
         cores,
         clients,
         initial_files,
+        step_files,
         _ports: ports,
     })
 }

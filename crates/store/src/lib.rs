@@ -9,6 +9,7 @@ pub mod blobs;
 pub mod checkout;
 mod error;
 pub mod journal;
+pub mod listing;
 mod lock;
 pub mod open_files;
 pub mod ownership;

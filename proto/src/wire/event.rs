@@ -21,6 +21,7 @@ use pb::attempt_end::{self, Plain, failed};
 use pb::numbered_event::Event;
 
 const SEEN_FILES_BYTES_MAX: usize = 256 << 10;
+const LISTED_FILES_BYTES_MAX: usize = 1 << 20;
 
 impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
     fn from((sequence, event): (u64, WorkerEvent)) -> pb::NumberedEvent {
@@ -103,6 +104,11 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 seen_files: serde_json::to_string(&seen).unwrap_or_default(),
                 ..pb::Kept::default()
             }),
+            WorkerEvent::ListedFiles { id, report } => Event::Kept(pb::Kept {
+                attempt: Some(id.into()),
+                listed_files: serde_json::to_string(&report).unwrap_or_default(),
+                ..pb::Kept::default()
+            }),
             WorkerEvent::Imported { id, packages } => Event::Kept(pb::Kept {
                 attempt: Some(id.into()),
                 packages,
@@ -182,6 +188,11 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
                 // Ignore invalid JSON, because rejecting this event would block the worker's later
                 // events.
                 seen: serde_json::from_str(&truncate(m.seen_files, SEEN_FILES_BYTES_MAX))
+                    .unwrap_or_default(),
+            },
+            Event::Kept(m) if !m.listed_files.is_empty() => WorkerEvent::ListedFiles {
+                id: attempt_id("kept.attempt", m.attempt)?,
+                report: serde_json::from_str(&truncate(m.listed_files, LISTED_FILES_BYTES_MAX))
                     .unwrap_or_default(),
             },
             Event::Kept(m) if !m.packages.is_empty() => WorkerEvent::Imported {

@@ -38,6 +38,8 @@ class Run:
         self.connection, self.progress = connection, progress
         self.name: str | None = None
         """That of the sweep, as soon as it runs."""
+        self.steps: list[str] = []
+        """The sweeps of a pipeline, as soon as it runs."""
         self.latest: Message | None = None
         """Its progress."""
         self.on_submitted: Callable[[str], None] = lambda name: None
@@ -91,7 +93,7 @@ class Run:
         except BaseException:
             self.stop()
             raise
-        if self.name is None:
+        if self.name is None and not self.steps:
             return self.wait(self.progress)
         atexit.register(self._leave)
         return None
@@ -134,13 +136,18 @@ class Run:
         if self.is_over() or signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
             return
         self.stop(signal.SIGHUP)
-        if isinstance(self._outcome, dict) and self._outcome["state"] == "paused":
+        if isinstance(self._outcome, dict) and self._outcome.get("state") == "paused":
             self.progress.warn(
                 f"warning: Python ends without sweep.wait(), so {self.how_to_continue()}"
             )
 
     def _show(self, message: Message) -> None:
         kind, text = message["kind"], self._render(message)
+        if kind == "steps":
+            self.steps = message["sweeps"]
+            if self._is_in_background:
+                self._has_begun.set()
+            return
         if self._hides_spec:
             text = text.replace(*_FOR_FUNCTIONS)
             # It only matters when a later call uses the stored values; see `_inputs.doubts`.

@@ -15,6 +15,7 @@ from .._runtime._names import keep_pickled_names
 from . import _frames
 from ._command import to_json
 from ._connection import AnyPath, Connection
+from ._pipeline import pipeline_of
 from ._progress import Progress
 from ._results import Result, Sweep, as_tuple, sweep_of
 from ._running import Document, Run
@@ -34,8 +35,8 @@ def run(
     resume: bool = False,
     wait: bool = True,
     quiet: bool = False,
-) -> Sweep:
-    """Run a spec, as `bonfire run` does.
+) -> Sweep | Any:
+    """Run a spec, as `bonfire run` does. Returns a `Sweep`, or a `Pipeline` for a file with several specs.
 
     Raises RuntimeError if the spec is invalid or the sweep does not complete.
 
@@ -70,9 +71,11 @@ def run(
     def work() -> Document:
         return calls.result(calls.call([*arguments, *source], text))
 
-    if wait:
-        return as_tuple(sweep_of(calls, calls.complete(work), {}))
-    return sweep_of(calls, calls.begin(work), {})
+    result = calls.complete(work) if wait else calls.begin(work)
+    if calls.steps or (result is not None and "steps" in result):
+        return pipeline_of(calls, result)
+    sweep = sweep_of(calls, result, {})
+    return as_tuple(sweep) if wait else sweep
 
 
 def _path() -> list[str]:

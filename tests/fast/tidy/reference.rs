@@ -7,8 +7,13 @@ use super::{assert_clean, assert_one};
 const PAGE: &str = "docs/reference/interfaces.md";
 /// The folder with the documents' types.
 const DOCUMENTS: &str = "crates/domain/src/view";
-/// The types in these files of that folder are never written to a document.
-const NOT_WRITTEN: [&str; 3] = ["/outline.rs", "/importance.rs", "/selector/per_user.rs"];
+/// The types in these files of that folder are never written to a document for users.
+const NOT_WRITTEN: [&str; 4] = [
+    "/outline.rs",
+    "/importance.rs",
+    "/selector/per_user.rs",
+    "/step_runs.rs",
+];
 const METRICS: &str = "coordinator/src/observe/metrics.rs";
 
 fn check_reference(files: &[SourceFile]) -> Vec<String> {

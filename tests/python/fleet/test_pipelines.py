@@ -75,6 +75,7 @@ def test_the_example_gives_the_weights_and_the_figures_of_its_steps_by_hand(flee
     [accuracy] = [line.strip() for line in figures if line.strip().startswith("accuracy")]
     wait_until(lambda: accuracy in fleet.run("trial", "logs", f"{evaluate}/0"), 30)
     assert run(fleet, example / "pipeline.yaml", "--resume")[1:] == [tune, evaluate]
+    assert run(fleet, example / "pipeline.yaml", "--rerun=prepare")[1:] == [tune, evaluate]
     longer = run(fleet, example / "pipeline.yaml", "--resume", "--set=tune:search.limit.trials=7")
     assert longer[1] == tune and longer[2] != evaluate and len(fleet.json("trial", "list", tune)) == 7
     assert "has the same results" in fleet.by("ann", "trial", "repeat", best)

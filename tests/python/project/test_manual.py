@@ -89,7 +89,7 @@ def arguments_of(node):
     if isinstance(node, ast.FunctionDef):
         given = [*node.args.args, node.args.vararg, *node.args.kwonlyargs, node.args.kwarg]
         return [argument.arg for argument in given if argument and argument.arg != "self"]
-    if not isinstance(node, ast.ClassDef) or node.name in ("Sweep", "TrialError"):
+    if not isinstance(node, ast.ClassDef) or node.name in ("Pipeline", "Sweep", "TrialError"):
         return []
     if node.decorator_list:
         return [field.target.id for field in node.body if isinstance(field, ast.AnnAssign)]

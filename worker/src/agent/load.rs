@@ -187,6 +187,7 @@ impl Loader {
                 let mut local = self.load_program(&order, program, &mut pins).await?;
                 data_files.extend(self.load_data_files(&order, program, &mut local).await?);
                 data_files.extend(self.load_inputs(&order, spec, &mut local).await?);
+                self.load_named_paths(&order, spec, &mut local).await?;
                 self.assign_resources(&order, spec, &mut local).await?;
                 Some(local)
             }

@@ -11,6 +11,7 @@
 //! were not. A *record* is a file that says which attempt has written a folder.
 
 mod calls;
+mod details;
 mod folder;
 mod full_disk;
 mod links;
@@ -36,6 +37,7 @@ use bonfire_proto::client::ClientError;
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio_util::task::TaskTracker;
 
+pub(super) use self::calls::request_policy;
 pub use self::folder::{AttemptFolders, OutputRecord};
 pub use self::full_disk::FullDiskCause;
 use self::permission::{DeletionPermits, Permission};
@@ -225,6 +227,7 @@ impl OutputStorage {
             writer,
             permits: DeletionPermits::none(),
             messages: Vec::new(),
+            has_delivered_part: false,
         };
         let mut result = self.try_to_store(&mut task).await;
         for _ in 1..STORE_TRIES_MAX {
@@ -313,7 +316,9 @@ fn scan(
 ) -> FolderScan {
     let full_disk_cause = error.and_then(|error| last_full_disk.find_cause(&folder, &error));
 
-    let is_empty = packed_checkpoints(&folder.spool).is_empty()
+    // Only the coordinator knows whether later steps need files that came with a step's code.
+    let is_empty = !folder.record.is_step
+        && packed_checkpoints(&folder.spool).is_empty()
         && folder.rank_parts().is_empty()
         && folder.list().is_empty()
         && folder.links().is_empty();

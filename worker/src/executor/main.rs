@@ -152,7 +152,7 @@ impl Executor {
         }
     }
 
-    fn train(&mut self, begin: Begin) -> AttemptEnd {
+    fn train(&mut self, mut begin: Begin) -> AttemptEnd {
         let specs = self.specs.read(&begin.order).and_then(|sweep_spec| {
             let spec = with_parameters(&sweep_spec, &begin.order)?;
             Ok((spec, sweep_spec))
@@ -167,6 +167,10 @@ impl Executor {
         }
         if let Some(program) = &mut spec.program {
             fill_name_and_file_patterns(program, &begin.order.label, &begin.order.parameters);
+            if let Some(local) = &begin.program {
+                let inputs = local.input_placeholders(&sweep_spec);
+                inputs.fill(program, &mut begin.order.parameters);
+            }
         }
 
         let judged_metrics = sweep_spec

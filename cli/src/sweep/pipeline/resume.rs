@@ -1,200 +1,405 @@
-//! `run PIPELINE --resume`: decides which steps stay as they are, which continue, and which run
-//! again.
+//! `--resume`, `--rerun` and `--dry-run` for a pipeline: makes the plan, shows the plan, and turns
+//! the plan into one request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bonfire_client::sweep::own;
-use bonfire_client::sweep::pipeline::{has_other_named_files, has_other_program};
+use bonfire_client::sweep::inputs::content;
+use bonfire_client::sweep::plan::{Decision, Need, Plan, needs, plan};
 use bonfire_client::sweep::spec_file::SpecFile;
-use bonfire_client::{Error, documents};
+use bonfire_client::sweep::step_files::{below, named_paths};
+use bonfire_client::{Error, text};
 use bonfire_domain::cluster::TrialState;
-use bonfire_domain::messages::command::SweepAction;
-use bonfire_domain::view::{SweepRow, SweepStatus};
-use bonfire_proto::client::Fleet;
+use bonfire_domain::cluster::input_folder::InputQuery;
+use bonfire_domain::model::step_settings::{self, MEMORY};
+use bonfire_domain::spec::nearest;
+use bonfire_domain::view::StepRun;
+use bonfire_proto::bodies::{ContinuedStep, ResumeBody, StepBody};
+use serde::Serialize;
 
-use crate::output::note;
+use super::history::History;
+use crate::args::PlanArgs;
+use crate::output::{note, warn};
 use crate::sweep::foreground::Foreground;
-use crate::sweep::resume::{self, Match};
 
-/// The default runs all steps anew.
-#[derive(Default)]
-pub(super) struct Plan {
-    /// The sweeps that are kept, by the names of their steps.
-    pub names: BTreeMap<String, String>,
-    /// The kept sweeps that have completed, and get no further work.
-    pub unchanged: BTreeSet<String>,
-    /// The other kept sweeps, each after the index of its step.
-    continued: Vec<(usize, Match)>,
-    /// Sweeps of the last run that have not started, and that other sweeps replace.
-    replaced: Vec<String>,
+pub(super) struct Resumption {
+    history: History,
+    plan: Plan,
 }
 
-impl Plan {
-    /// Also gives each step the full names of its kept predecessors. So no sweep matches a step
-    /// that follows a new step.
-    pub async fn of(front: &mut Foreground, files: &mut [SpecFile]) -> Result<Plan, Error> {
-        let rows = own::sweeps(&front.link.fleet).await?;
-        let mut plan = Plan::default();
-        let mut new = BTreeSet::<String>::new();
-        for (index, file) in files.iter_mut().enumerate() {
-            file.spec.step.rename(&plan.names);
-            let name = &file.spec.name;
-            let is_namesake = |row: &&SweepRow| {
-                row.sweep
-                    .rsplit_once('-')
-                    .is_some_and(|(start, _)| start == name)
-            };
-            let earlier: Vec<SweepRow> = rows.iter().filter(is_namesake).cloned().collect();
-            plan.replaced
-                .extend(waiting_copy(&front.link.fleet, file, &earlier).await?);
+/// An entry of what `--dry-run` prints.
+#[derive(Serialize)]
+pub(super) struct PlannedStep {
+    step: String,
+    /// `stays`, `continues`, `runs` or `runs_if_inputs_differ`.
+    action: &'static str,
+    /// The sweep that stays or continues, or that stays if the inputs are equal.
+    sweep: Option<String>,
+    reason: Option<String>,
+    /// The sweeps that have not ended, and that are cancelled.
+    cancels: Vec<String>,
+    /// Why the results may differ from those of a fresh run.
+    doubts: Vec<String>,
+    /// The line for people.
+    #[serde(skip)]
+    pub text: String,
+}
 
-            let why = match resume::find_among(front, file, &earlier).await? {
-                Some(mut matched) => {
-                    matched.row =
-                        documents::find_sweep(&front.link.fleet, &matched.row.sweep).await?;
-                    let Some(why) = plan.why_anew(&front.link.fleet, file, &matched).await? else {
-                        plan.keep(index, matched);
-                        continue;
-                    };
-                    why
-                }
-                None if earlier.is_empty() => "it has not run before",
-                None if file
-                    .spec
-                    .step
-                    .predecessors()
-                    .iter()
-                    .any(|(_, other)| new.contains(*other)) =>
-                {
-                    "a predecessor runs anew"
-                }
-                None => "its spec, its data or its predecessors have changed",
-            };
-            note(&format!("{name} runs anew: {why}"));
-            new.insert(name.clone());
+impl PlannedStep {
+    pub fn warn_of_doubts(&self) {
+        if self.doubts.is_empty() {
+            return;
         }
+        let step = &self.step;
+        let doubts = text::visible(&self.doubts.join("; "));
+        let advice = match self.sweep {
+            Some(_) => format!("If that changes its results, add --rerun {step}"),
+            None => {
+                format!("If that changes its results, delete those files, and add --rerun {step}")
+            }
+        };
+        warn(&format!(
+            "{step} may differ from a fresh run: {doubts}. {advice}"
+        ));
+    }
+}
 
-        Ok(plan)
+/// # Errors
+/// `--rerun` names something else than a step.
+pub(super) fn check_forced(args: &PlanArgs, files: &[SpecFile]) -> Result<(), Error> {
+    let steps = || files.iter().map(|file| file.spec.name.as_str());
+    let mut forced = args.rerun.iter();
+    let Some(unknown) = forced.find(|name| steps().all(|step| step != *name)) else {
+        return Ok(());
+    };
+    let hint = match nearest(unknown, steps()) {
+        Some(step) => format!("did you mean {step}?"),
+        None => format!("its steps are {}", steps().collect::<Vec<_>>().join(", ")),
+    };
+    let path = files[0].path.display();
+    Err(Error::invalid(format!("--rerun {unknown}: {path} has no such step")).hint(hint))
+}
+
+impl Resumption {
+    /// The plan that runs all steps, and leaves earlier sweeps alone.
+    pub fn fresh(files: &[SpecFile], why: &str) -> Resumption {
+        let runs = |file: &SpecFile| {
+            let why = why.to_owned();
+            (file.spec.name.clone(), Decision::Runs { why })
+        };
+        Resumption {
+            history: History::default(),
+            plan: files.iter().map(runs).collect(),
+        }
     }
 
-    async fn why_anew(
+    pub async fn of(
+        front: &mut Foreground,
+        files: &[SpecFile],
+        forced: &[String],
+    ) -> Result<Resumption, Error> {
+        let mut history = History::read(front, files).await?;
+        for step in &mut history.steps {
+            step.is_forced = forced.contains(&step.name);
+        }
+
+        // Each round takes one sweep out of the plan, whose step then may have needs of its own.
+        let mut whole = BTreeSet::new();
+        loop {
+            let plan = plan(&history.steps);
+            let mut resumption = Resumption { history, plan };
+            let mut lost = resumption.lost_on_disk(files);
+            if lost.is_none() {
+                lost = resumption.lost_in_fleet(front, files, &mut whole).await?;
+            }
+            let Some((sweep, why)) = lost else {
+                return Ok(resumption);
+            };
+
+            let steps = resumption.history.steps.iter_mut();
+            for run in steps.flat_map(|step| &mut step.runs) {
+                if run.sweep == sweep {
+                    run.difference = Some(why.clone());
+                }
+            }
+            history = resumption.history;
+        }
+    }
+
+    /// A sweep whose stored results a step needs, and why those results are not whole.
+    ///
+    /// - `whole`: the needs that are known to be met.
+    async fn lost_in_fleet(
         &self,
-        fleet: &Fleet,
-        file: &SpecFile,
-        matched: &Match,
-    ) -> Result<Option<&'static str>, Error> {
-        let row = &matched.row;
-        let step = row.step.clone().unwrap_or_default();
-        let is_reopened = |name: &String| {
-            self.continued.iter().any(|(_, other)| {
-                other.row.sweep == *name && other.row.state == SweepStatus::Completed
-            })
+        front: &Foreground,
+        files: &[SpecFile],
+        whole: &mut BTreeSet<Need>,
+    ) -> Result<Option<(String, String)>, Error> {
+        for need in needs(&self.history.steps, &self.plan) {
+            let follower = files.iter().find(|file| file.spec.name == need.follower);
+            let query = follower.and_then(|file| {
+                let mut sources = file.spec.step.sources();
+                let source = sources.find(|source| source.name == need.input)?;
+                Some(InputQuery::offered(&need.sweep, &file.spec, source))
+            });
+            let Some(query) = query else {
+                continue;
+            };
+            if !whole.insert(need.clone()) {
+                continue;
+            }
+            if let Some(missing) = content(&front.link, &query).await?.missing {
+                // The start and the end of the text are meant for a step that waits.
+                let missing = missing.split(';').next().unwrap_or_default();
+                let missing = missing.rsplit("is incomplete: ").next().unwrap_or_default();
+                let why = format!("{} needs its results, but {missing}", need.follower);
+                return Ok(Some((need.sweep, why)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Like [`Resumption::lost_in_fleet`], for files on a shared disk that a new step names.
+    fn lost_on_disk(&self, files: &[SpecFile]) -> Option<(String, String)> {
+        let runs = |file: &&SpecFile| matches!(self.plan[&file.spec.name], Decision::Runs { .. });
+        let kept = || self.plan.values().flat_map(Decision::sweeps);
+        for follower in files.iter().filter(runs) {
+            for named in follower
+                .spec
+                .program
+                .iter()
+                .flat_map(|one| named_paths(one))
+            {
+                for sweep in kept() {
+                    let mut deleted = self.history.equal[sweep].1.deleted.iter();
+                    if let Some(path) = deleted.find(|path| below(path, &named).is_some()) {
+                        let name = &follower.spec.name;
+                        let why = format!("{name} needs its output {path}, which was deleted");
+                        return Some((sweep.clone(), why));
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    pub fn decision(&self, file: &SpecFile) -> &Decision {
+        &self.plan[&file.spec.name]
+    }
+
+    /// The sweeps that stay or continue, by the names of their steps.
+    pub fn names(&self) -> BTreeMap<String, String> {
+        let kept = self.plan.iter().filter(|(_, one)| !one.needs_new_sweep());
+        kept.map(|(step, one)| (step.clone(), one.sweeps().concat()))
+            .collect()
+    }
+
+    /// All earlier sweeps that the plan still uses, or may use.
+    pub fn sweeps(&self) -> impl Iterator<Item = &String> {
+        let steps = self.plan.iter();
+        steps.flat_map(|(step, one)| one.sweeps().iter().chain(self.earlier_candidates(step)))
+    }
+
+    /// The sweeps that a continued sweep of the step may still keep in its place.
+    fn earlier_candidates(&self, step: &str) -> impl Iterator<Item = &String> {
+        let continued = self.plan.get(step).map_or(&[][..], Decision::sweeps);
+        let runs = self.history.runs_of(step).iter();
+        runs.filter(|run| continued.contains(&run.sweep))
+            .flat_map(|run| &run.candidates)
+    }
+
+    /// The sweeps of a step that may still run, and that the plan does not want.
+    fn replaced(&self, step: &str) -> impl Iterator<Item = &StepRun> {
+        let decision = self.plan.get(step);
+        let is_unwanted = move |run: &&StepRun| match decision {
+            Some(decision) => {
+                let mut wanted = decision
+                    .sweeps()
+                    .iter()
+                    .chain(self.earlier_candidates(step));
+                wanted.all(|sweep| *sweep != run.sweep)
+            }
+            // The step has left the file. If it has started, its user may still want the results.
+            None => run.started.is_none(),
+        };
+        let runs = self.history.runs_of(step).iter();
+        runs.filter(|run| run.is_of_file && run.may_still_run)
+            .filter(is_unwanted)
+    }
+
+    fn all_replaced(&self) -> impl Iterator<Item = &StepRun> {
+        let steps = self.history.runs.keys();
+        steps.flat_map(|step| self.replaced(step))
+    }
+
+    /// The request for all but the new sweeps.
+    pub fn request(&self, files: &[SpecFile]) -> ResumeBody {
+        let open = self.all_replaced().filter(|run| run.state.is_open());
+        let mut body = ResumeBody {
+            continued: files
+                .iter()
+                .filter_map(|file| self.continued(file))
+                .collect(),
+            cancelled: open.map(|run| run.sweep.clone()).collect(),
+            ..ResumeBody::default()
         };
 
-        // A step has taken its inputs as soon as it has a hand-over job, which is a predecessor
-        // that its spec does not name.
-        let named: BTreeSet<&str> = file
-            .spec
-            .step
-            .predecessors()
-            .into_iter()
-            .map(|(_, name)| name)
-            .collect();
-        let has_inputs = !step.waits || step.predecessors.len() > named.len();
-
-        // Other files in another folder are another project, and no edit of this project.
-        let is_under_way =
-            row.state.is_open() && row.trials > 0 && matched.spec.step.file == file.spec.step.file;
-        Ok(
-            if step.outdated
-                || (has_inputs && step.predecessors.iter().any(|one| is_reopened(&one.sweep)))
-            {
-                Some("a predecessor has changed")
-            } else if matched.lowers_limits() || has_other_program(file, &matched.spec) {
-                Some("its spec has changed")
-            } else if !is_under_way
-                && (resume::has_other_files(file, &matched.spec)?
-                    || has_other_named_files(fleet, row, &matched.spec).await?)
-            {
-                Some("its files have changed")
-            } else if row.state == SweepStatus::Cancelled
-                || step
-                    .predecessors
-                    .iter()
-                    .any(|one| one.state == SweepStatus::Cancelled)
-            {
-                Some("it was cancelled")
-            } else if row.state == SweepStatus::Failed
-                && row.count(TrialState::Failed) == 0
-                && !matched.adds_work()
-            {
-                Some("it has failed, and has no trial to retry")
-            } else {
-                None
-            },
-        )
-    }
-
-    fn keep(&mut self, index: usize, matched: Match) {
-        let sweep = matched.row.sweep.clone();
-        self.replaced.retain(|other| *other != sweep);
-        self.names.insert(matched.spec.name.clone(), sweep.clone());
-        if matched.row.state == SweepStatus::Completed && !matched.adds_work() {
-            let caveat = if matched.spec.runs_in_place() {
-                ", judged only by the files that its command names"
-            } else {
-                ""
-            };
-            note(&format!("{sweep} is unchanged{caveat}"));
-            self.unchanged.insert(sweep);
-        } else {
-            self.continued.push((index, matched));
-        }
-    }
-
-    /// Cancels the replaced sweeps, and lets the unfinished sweeps go on.
-    pub async fn apply(&mut self, front: &mut Foreground, files: &[SpecFile]) -> Result<(), Error> {
-        for sweep in &self.replaced {
-            documents::control(&front.link.fleet, sweep, SweepAction::Cancel { save: true })
-                .await?;
-            note(&format!("{sweep} had not started, and is cancelled"));
-        }
-        for (index, matched) in std::mem::take(&mut self.continued) {
-            let row = resume::update(front, &files[index], matched).await?;
-            let before = row.step.iter().flat_map(|step| &step.predecessors);
-            for job in before.filter(|one| !front.kept.contains(&one.sweep)) {
-                go_on(&front.link.fleet, &job.sweep, &job.state).await?;
+        let runs = || self.history.steps.iter().flat_map(|step| &step.runs);
+        let gets_work = |sweep: &String| runs().any(|run| run.sweep == *sweep && run.gets_work);
+        for file in files {
+            let decision = self.decision(file);
+            // In place, a later start would overwrite the results of the sweep that the plan keeps.
+            if !decision.sweeps().is_empty() {
+                let waiting = self
+                    .replaced(&file.spec.name)
+                    .filter(|run| run.started.is_none());
+                body.not_started
+                    .extend(waiting.map(|run| run.sweep.clone()));
             }
-            go_on(&front.link.fleet, &row.sweep, &row.state).await?;
-            note(&format!("{} continues", row.sweep));
+            if let Decision::Continues(sweep) = decision
+                && let Some(run) = self.run(file, sweep)
+                && run.predecessors.iter().any(|(_, other)| gets_work(other))
+            {
+                body.without_inputs.push(sweep.clone());
+            }
         }
-        Ok(())
+        body
     }
-}
 
-async fn go_on(fleet: &Fleet, sweep: &str, state: &SweepStatus) -> Result<(), Error> {
-    let action = match state {
-        SweepStatus::Paused => SweepAction::Resume,
-        SweepStatus::Failed => SweepAction::Retry { spec: None },
-        _ => return Ok(()),
-    };
-    documents::control(fleet, sweep, action)
-        .await
-        .map(drop)
-        .map_err(|error| Error::from(error).context(sweep))
-}
+    /// Adds to the request for a new sweep what the sweep replaces.
+    pub fn complete(&self, file: &SpecFile, body: &mut StepBody) {
+        // In place, the old sweeps of other steps use the same folder.
+        let replaced: Vec<&StepRun> = if file.spec.runs_in_place() {
+            self.all_replaced().collect()
+        } else {
+            self.replaced(&file.spec.name).collect()
+        };
+        body.replaced = replaced.iter().map(|run| run.sweep.clone()).collect();
+        body.candidates = self.decision(file).sweeps().to_vec();
+    }
 
-/// The newest sweep of a step, if that sweep has no trials yet and came from the same file. It
-/// might wait for ever.
-async fn waiting_copy(
-    fleet: &Fleet,
-    file: &SpecFile,
-    earlier: &[SweepRow],
-) -> Result<Option<String>, Error> {
-    for row in earlier.iter().rev() {
-        if documents::spec(fleet, &row.sweep).await?.step.file == file.spec.step.file {
-            return Ok((row.state.is_open() && row.trials == 0).then(|| row.sweep.clone()));
+    /// The request that continues the sweep of a step, if the plan says so.
+    fn continued(&self, file: &SpecFile) -> Option<ContinuedStep> {
+        let Decision::Continues(sweep) = self.decision(file) else {
+            return None;
+        };
+        let run = self.run(file, sweep)?;
+        let (equal, _) = self.history.equal.get(sweep)?;
+        let mut submitted = step_settings::submitted(&file.spec);
+        let mut steering = step_settings::changed_steering(&run.submitted, &submitted);
+
+        // For a step of version 0.5.0, any other value may be one that an operator has set.
+        if run.submitted.is_empty() {
+            let written = file.written()?;
+            let is_lower = file.spec.limits.time < equal.spec.limits.time;
+            steering.retain(|key| written.contains(key) && !(key == "limits.time" && is_lower));
+        }
+
+        let has_other_memory = steering.iter().any(|key| key == MEMORY)
+            && file.spec.resources.memory != equal.spec.resources.memory;
+        if has_other_memory && equal.row.count(TrialState::Running) > 0 {
+            warn(&format!(
+                "{sweep} keeps its {MEMORY} while it runs; to change that now, pause the sweep and resume the pipeline"
+            ));
+            steering.retain(|key| key != MEMORY);
+            submitted.extend(
+                run.submitted
+                    .get_key_value(MEMORY)
+                    .map(|(key, old)| (key.clone(), old.clone())),
+            );
+        }
+
+        Some(ContinuedStep {
+            sweep: sweep.clone(),
+            spec: file.spec.canonical(),
+            steering,
+            limits: equal.limits,
+            edits: equal.edits.clone(),
+            submitted,
+        })
+    }
+
+    fn run(&self, file: &SpecFile, sweep: &str) -> Option<&StepRun> {
+        let mut runs = self.history.runs_of(&file.spec.name).iter();
+        runs.find(|run| run.sweep == sweep)
+    }
+
+    pub fn describe(&self, file: &SpecFile) -> PlannedStep {
+        let step = &file.spec.name;
+        let decision = self.decision(file);
+        let (action, reason, mut line) = match decision {
+            Decision::Stays(sweep) => {
+                let has_files = file.written().is_some_and(|text| text.contains("files"));
+                let caveat = if file.spec.runs_in_place() && !has_files {
+                    ", judged only by the files that its command names"
+                } else {
+                    ""
+                };
+                ("stays", None, format!("{sweep} is unchanged{caveat}"))
+            }
+            Decision::Continues(sweep) => {
+                let caveat = if self.run(file, sweep).is_some_and(|run| run.starts_over) {
+                    "; a trial without a checkpoint begins again in your folder"
+                } else {
+                    ""
+                };
+                ("continues", None, format!("{sweep} continues{caveat}"))
+            }
+            Decision::RunsIfInputsDiffer { why, .. } => {
+                let line = format!("{step} runs only if its inputs differ: {why}");
+                ("runs_if_inputs_differ", Some(why), line)
+            }
+            Decision::Runs { why } => ("runs", Some(why), format!("{step} runs anew: {why}")),
+        };
+
+        let open = self.replaced(step).filter(|run| run.state.is_open());
+        let cancels: Vec<String> = open.map(|run| run.sweep.clone()).collect();
+        if !cancels.is_empty() {
+            line += &format!("; this cancels {}", cancels.join(", "));
+        }
+        let sweep = decision.sweeps().first();
+        let verdict = sweep.and_then(|sweep| self.history.equal.get(sweep));
+        let mut doubts = verdict
+            .map(|(_, verdict)| verdict.doubts.clone())
+            .unwrap_or_default();
+        if sweep.is_none()
+            && file.spec.runs_in_place()
+            && let [first, others @ ..] = &self.history.leftovers(step)[..]
+        {
+            let others = match others.len() {
+                0 => String::new(),
+                count => format!(" and {}", text::count(count as u64, "other file")),
+            };
+            doubts.push(format!(
+                "its earlier run has left {first}{others}, which it may load or hand over"
+            ));
+        }
+
+        PlannedStep {
+            step: step.clone(),
+            action,
+            sweep: sweep.cloned(),
+            reason: reason.cloned(),
+            cancels,
+            doubts,
+            text: text::visible(&line),
         }
     }
-    Ok(None)
+
+    /// Says what becomes of the open sweeps of steps that have left the file.
+    pub fn note_removed_steps(&self) {
+        let runs = self.history.runs.iter();
+        let removed = runs.filter(|(step, _)| !self.plan.contains_key(*step));
+        for run in removed.flat_map(|(_, runs)| runs) {
+            let sweep = &run.sweep;
+            if run.started.is_some() {
+                warn(&format!(
+                    "{sweep} is no longer in the file, but has not ended; to stop it: bonfire sweep cancel {sweep}"
+                ));
+            } else {
+                note(&format!(
+                    "{sweep} is no longer in the file; this cancels it"
+                ));
+            }
+        }
+    }
 }

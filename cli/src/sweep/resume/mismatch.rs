@@ -29,7 +29,7 @@ impl Mismatch {
         }
     }
 
-    fn differences(&self) -> Vec<String> {
+    pub fn differences(&self) -> Vec<String> {
         let rows = self
             .rows
             .map(|key| format!("{key} has other data than at the start of that sweep"));

@@ -7,6 +7,7 @@ mod coordinators;
 mod datasets;
 mod deleted_sweeps;
 mod features;
+mod inputs;
 mod mlflow;
 mod monitoring;
 mod outputs;
@@ -67,6 +68,7 @@ pub(crate) fn routes(store: Option<&Store>) -> Router<Context> {
         .merge(serving::routes())
         .merge(sources::routes())
         .merge(steps::routes())
+        .merge(inputs::routes())
         .merge(features::routes())
         .merge(datasets::routes())
         .route("/v1/sweeps", get(document).post(submit::post))

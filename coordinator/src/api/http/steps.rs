@@ -1,40 +1,35 @@
-//! The routes of pipelines: for the client that submits the steps, for their hand-over jobs, and
-//! for workers that need their inputs.
+//! The routes of pipelines: for the client that submits the steps, and for their hand-over jobs.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
-use bonfire_domain::TrialId;
 use bonfire_domain::admission::Stage;
-use bonfire_domain::cluster::input_folder::InputFolder;
 use bonfire_domain::messages::command::Command;
-use bonfire_domain::messages::effect::Refusal;
-use bonfire_domain::spec::{STEPS_MAX, Spec};
-use bonfire_domain::view::selector;
-use bonfire_proto::bodies::{StepBody, StepRows};
-use bonfire_proto::wire::Submit;
+use bonfire_domain::spec::Spec;
+use bonfire_domain::view::{StepRuns, StepRunsQuery, selector, step_runs};
+use bonfire_proto::bodies::{ResumeBody, StepBody, StepRows};
 
 use super::asks::command_error;
-use crate::api::commands::{CommandError, check_completed, find};
+use crate::access::caller::user;
+use crate::api::commands::{CommandError, find};
 use crate::api::context::Context;
-use crate::api::steps;
+use crate::api::inputs::NO_SUCH_SWEEP;
+use crate::api::resumed_steps;
 use crate::app::AppError;
-use crate::config::store::StoreFault;
 use crate::controllers::admission::admit;
 
 /// Maximum size of a body. All steps of a pipeline become one entry of the log.
 const BODY_BYTES_MAX: usize = 8 << 20;
-const NO_SUCH_SWEEP: AppError = AppError::Refused(Refusal::NoSuchSweep);
 
 pub(super) fn routes() -> Router<Context> {
     Router::new()
         .route("/v1/steps", post(submit))
+        .route("/v1/steps/runs", post(runs))
+        .route("/v1/steps/resume", post(resume))
         .route("/v1/steps/{name}/rows", post(set_rows))
-        .route("/v1/inputs", post(inputs))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
 }
 
@@ -48,29 +43,29 @@ async fn submit(
     State(context): State<Context>,
     Json(bodies): Json<Vec<StepBody>>,
 ) -> Result<Json<Vec<String>>, CommandError> {
-    if bodies.len() > STEPS_MAX {
-        return Err(CommandError::InvalidRequest(format!(
-            "a pipeline may have at most {STEPS_MAX} steps"
-        )));
-    }
+    let body = ResumeBody {
+        steps: bodies,
+        ..ResumeBody::default()
+    };
+    resumed_steps::apply(&context, body).await.map(Json)
+}
 
-    let mut requests = Vec::new();
-    for body in bodies {
-        let request = Submit {
-            request_id: body.request,
-            name: body.name,
-            spec: body.spec,
-            dataset: body.dataset,
-            fixed_name: false,
-            origin: body.origin,
-        };
-        check_completed(&context, &request)
-            .await
-            .map_err(|error| steps::with_step_name(&request.name, error))?;
-        requests.push(request);
-    }
+async fn resume(
+    State(context): State<Context>,
+    Json(body): Json<ResumeBody>,
+) -> Result<Json<Vec<String>>, CommandError> {
+    resumed_steps::apply(&context, body).await.map(Json)
+}
 
-    steps::submit(&context, &requests).await.map(Json)
+/// Returns the caller's earlier sweeps of the steps in a file.
+async fn runs(
+    State(context): State<Context>,
+    Json(query): Json<StepRunsQuery>,
+) -> Result<Json<StepRuns>, CommandError> {
+    let owner = user();
+    let cluster = context.app.snapshot().await?;
+    let runs = tokio::task::spawn_blocking(move || step_runs(&cluster, owner.as_deref(), &query));
+    Ok(Json(runs.await.map_err(|_| AppError::Stopping)?))
 }
 
 /// Called by a hand-over job when it has imported a step's rows. Stores their dataset version, and
@@ -121,38 +116,4 @@ async fn set_rows(
         })
         .await?;
     Ok(Json(()))
-}
-
-/// Returns the input folder of a trial. The inner error says which input has no files.
-async fn inputs(
-    State(context): State<Context>,
-    Json(trial): Json<TrialId>,
-) -> Result<Json<Result<InputFolder, String>>, CommandError> {
-    let id = context.restore_mark.trial(trial).sweep;
-    let inputs = context
-        .app
-        .read(move |view| Some(view.cluster.sweep(id)?.inputs().clone()))
-        .await?
-        .ok_or(NO_SUCH_SWEEP)?;
-
-    let packed: Vec<_> = inputs
-        .values()
-        .flat_map(|input| &input.trials)
-        .flat_map(|trial| &trial.outputs)
-        .filter_map(|set| Some(set.packed.as_ref()?.manifest))
-        .collect();
-    let mut manifests = BTreeMap::new();
-    for blob in packed {
-        manifests.insert(
-            blob.digest,
-            context
-                .blobs
-                .manifest(blob)
-                .await
-                .map_err(StoreFault::unavailable)?,
-        );
-    }
-
-    let folder = tokio::task::spawn_blocking(move || InputFolder::of(&inputs, &manifests));
-    Ok(Json(folder.await.map_err(|_| AppError::Stopping)?))
 }

@@ -191,15 +191,15 @@ impl Schedule {
     /// Starts the turns of the sweeps that have waited longest.
     fn start_turns(&mut self) {
         let requested = lock(&self.mlflow.requested).clone();
-        for id in requested {
+        for (id, is_known_to_server) in requested {
             // A user's request discards what is remembered, so that every run is compared again.
             if self
                 .open
                 .get(&id)
                 .is_none_or(|open| open.progress.is_some())
             {
-                self.open
-                    .insert(id, OpenSweep::new(SweepProgress::for_request()));
+                let progress = SweepProgress::for_request(is_known_to_server);
+                self.open.insert(id, OpenSweep::new(progress));
                 lock(&self.mlflow.requested).remove(&id);
             }
         }

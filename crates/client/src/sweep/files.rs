@@ -359,6 +359,27 @@ impl Files {
         bonfire_store::blob_of(archive)
     }
 
+    /// Says how the first file differs from an archive that [`Files::pack`] has written.
+    pub fn first_difference(&self, archive: &[u8]) -> io::Result<Option<String>> {
+        let mut archive = tar::Archive::new(zstd::Decoder::new(archive)?);
+        let mut new: BTreeSet<&PathBuf> = self.all.keys().collect();
+        for entry in archive.entries()? {
+            let mut entry = entry?;
+            let path = entry.path()?.into_owned();
+            let Some((source, _)) = self.all.get(&path) else {
+                return Ok(Some(format!("{} is gone", path.display())));
+            };
+            new.remove(&path);
+            let was_executable = entry.header().mode()? & 0o111 != 0;
+            let mut content = Vec::new();
+            io::copy(&mut entry, &mut content)?;
+            if was_executable != is_executable(source)? || content != fs::read(source)? {
+                return Ok(Some(format!("{} has changed", path.display())));
+            }
+        }
+        Ok(new.first().map(|path| format!("{} is new", path.display())))
+    }
+
     /// Writes a compressed archive, which only depends on names, contents and permissions.
     pub fn pack(&self, into: File) -> io::Result<()> {
         let mut archive =

@@ -1,12 +1,12 @@
 //! Finds the small files that a command names, such as its script and its settings.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use bonfire_domain::Digest;
-use bonfire_domain::admission::paths::words;
 use bonfire_domain::model::outputs::is_credentials;
 use bonfire_store::checkout::small_digest;
+use bonfire_store::listing::candidate_names;
 
 const FILES_MAX: usize = 32;
 
@@ -20,24 +20,9 @@ pub fn find(folder: &Path, command: &[String]) -> BTreeMap<String, Digest> {
 
 /// The user's files and folders of any size, in the order of the command.
 pub(super) fn names(folder: &Path, command: &[String]) -> Vec<String> {
-    let parts: Vec<&str> = command
-        .iter()
-        .flat_map(|argument| words(argument))
-        .collect();
-    let modules = parts
-        .windows(2)
-        .filter(|pair| pair[0] == "-m")
-        .map(|pair| pair[1].replace('.', "/"))
-        .flat_map(|module| [format!("{module}.py"), format!("{module}/__main__.py")]);
-    // A whole argument, or the value of an option, may be a path with spaces.
-    let values = command
-        .iter()
-        .filter_map(|argument| Some(argument.split_once('=')?.1));
-    let names = values.chain(parts.iter().copied()).map(str::to_owned);
-    let mut seen = BTreeSet::new();
-    let all = modules.chain(command.iter().cloned()).chain(names);
-    all.filter(|name| seen.insert(name.clone()) && belongs_to_user(folder, name))
-        .collect()
+    let mut names = candidate_names(command);
+    names.retain(|name| belongs_to_user(folder, name));
+    names
 }
 
 /// Files of the system may well differ between machines. So may `.venv/bin/python`, which is a link

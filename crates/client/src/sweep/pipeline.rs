@@ -3,15 +3,16 @@
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bonfire_domain::Digest;
+use bonfire_domain::model::step_settings;
 use bonfire_domain::spec::{
     Problem, STEPS_MAX, Spec, TEXT_BYTES_MAX, nearest, order_steps, split_documents,
 };
-use bonfire_domain::view::{SweepRow, time_of};
-use bonfire_proto::bodies::StepBody;
+use bonfire_domain::view::{StepRuns, StepRunsQuery, SweepRow, time_of};
+use bonfire_proto::bodies::{ResumeBody, StepBody};
 use bonfire_proto::client::Fleet;
 use bonfire_store::checkout::small_digest;
 
@@ -31,7 +32,8 @@ pub fn read(
     overrides: &[(String, String)],
 ) -> Result<Vec<SpecFile>, Error> {
     let texts = split_documents(&text);
-    if texts.len() == 1 || text.len() > TEXT_BYTES_MAX {
+    let names_step = overrides.iter().any(|(key, _)| key.contains(':'));
+    if (texts.len() == 1 && !names_step) || text.len() > TEXT_BYTES_MAX {
         return Ok(vec![SpecFile::of_text(path, text, overrides)?]);
     }
 
@@ -91,10 +93,34 @@ fn read_step(
     let name = SpecFile::of_text(path, text.clone(), &for_step(""))?
         .spec
         .name;
-    let mut file = SpecFile::of_text(path, text, &for_step(&name))?;
-    let place = std::path::absolute(path).unwrap_or_default();
+    SpecFile::of_text(path, text, &for_step(&name)).map(as_step)
+}
+
+/// Makes a spec a step of the pipeline in its file.
+pub fn as_step(mut file: SpecFile) -> SpecFile {
+    let place = place_of(&file.path);
     file.spec.step.file = Some(Digest::of(place.as_os_str().as_encoded_bytes()));
-    Ok(file)
+
+    // A worker could not tell `.` from the default, which a step in place does not compare.
+    let has_files = file.written().is_some_and(|text| text.contains("files"));
+    if let Some(program) = &mut file.spec.program
+        && has_files
+        && program.here.is_some()
+        && program.files == ["."]
+    {
+        program.files = vec!["./".to_owned()];
+    }
+    file
+}
+
+/// The path that identifies a pipeline, from whichever folder its file is named.
+pub fn place_of(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_default();
+    let folder = path.parent().and_then(|folder| folder.canonicalize().ok());
+    match folder.zip(path.file_name()) {
+        Some((folder, name)) => folder.join(name),
+        None => path,
+    }
 }
 
 /// Gives the predecessors that are sweeps of the fleet their full names, and returns these names.
@@ -134,7 +160,8 @@ pub async fn find_predecessors(
                 }
                 _ => failure,
             })?;
-            names.insert(name.to_owned(), row.sweep);
+            let kept = row.step.and_then(|step| step.kept);
+            names.insert(name.to_owned(), kept.unwrap_or(row.sweep));
         }
     }
 
@@ -156,35 +183,33 @@ pub fn has_other_program(file: &SpecFile, stored: &Spec) -> bool {
     program != *stored || program.env_names.iter().any(has_other_value)
 }
 
-/// Whether the files that the command of a step in place names have changed. Its other code is
-/// unknown.
+/// The first changed file that the command of a step in place names. This is the rule for a step
+/// whose files no worker has recorded, such as a step of version 0.5.0.
 ///
 /// # Errors
 /// The fleet does not answer.
-pub async fn has_other_named_files(
+pub async fn changed_named_file(
     fleet: &Fleet,
     row: &SweepRow,
     stored: &Spec,
-) -> Result<bool, Error> {
+) -> Result<Option<String>, Error> {
     let Some((program, here)) = stored
         .program
         .as_ref()
         .and_then(|program| Some((program, program.here.as_ref()?)))
     else {
-        return Ok(false);
+        return Ok(None);
     };
 
     let folder = Path::new(&here.folder);
-    if here
-        .files
-        .iter()
-        .any(|(name, digest)| small_digest(&folder.join(name)) != Some(*digest))
-    {
-        return Ok(true);
+    let mut hashed = here.files.iter();
+    let is_changed = |name: &String, digest| small_digest(&folder.join(name)) != Some(digest);
+    if let Some((name, _)) = hashed.find(|(name, digest)| is_changed(name, **digest)) {
+        return Ok(Some(name.clone()));
     }
 
     let Some(last) = row.trials.checked_sub(1) else {
-        return Ok(false);
+        return Ok(None);
     };
 
     // Large files have no hash, and may be results of the step itself. So only a change after its
@@ -195,37 +220,60 @@ pub async fn has_other_named_files(
     let ended = attempts
         .last()
         .and_then(|attempt| time_of(attempt.ended.as_ref()?));
-    let others = named_files::names(folder, &program.command)
-        .into_iter()
-        .filter(|name| !here.files.contains_key(name));
-    let changed = others
-        .filter_map(|name| {
-            folder
-                .join(name)
-                .metadata()
-                .ok()
-                .filter(Metadata::is_file)?
-                .modified()
-                .ok()
-        })
-        .max();
-    Ok(ended.is_some_and(|ended| changed > Some(UNIX_EPOCH + Duration::from_millis(ended.0))))
+    let ended = ended.map(|ended| UNIX_EPOCH + Duration::from_millis(ended.0));
+    let is_newer = |name: &String| {
+        let file = folder.join(name).metadata().ok().filter(Metadata::is_file);
+        let modified = file.and_then(|file| file.modified().ok());
+        ended.is_some() && modified > ended
+    };
+    let mut names = named_files::names(folder, &program.command).into_iter();
+    Ok(names.find(|name| !here.files.contains_key(name) && is_newer(name)))
 }
 
-/// Creates all sweeps or none, and returns their names.
+/// The request for a new sweep of the step `file`, which replaces nothing.
+///
+/// # Errors
+/// The system has no random numbers.
+pub fn step_body(file: &SpecFile, submission: Submission) -> Result<StepBody, Error> {
+    Ok(StepBody {
+        request: documents::random_id()?,
+        spec: submission.spec.canonical(),
+        name: submission.spec.name,
+        dataset: submission.dataset,
+        origin: submission.origin,
+        submitted: step_settings::submitted(&file.spec),
+        replaced: Vec::new(),
+        candidates: Vec::new(),
+    })
+}
+
+/// Makes all changes or none, and returns the names of the new sweeps.
 ///
 /// # Errors
 /// The fleet's refusal.
-pub async fn submit(client: &Client, steps: Vec<Submission>) -> Result<Vec<String>, Error> {
-    let mut bodies = Vec::new();
-    for step in steps {
-        bodies.push(StepBody {
-            request: documents::random_id()?,
-            spec: step.spec.canonical(),
-            name: step.spec.name,
-            dataset: step.dataset,
-            origin: step.origin,
-        });
+pub async fn submit(client: &Client, body: &ResumeBody) -> Result<Vec<String>, Error> {
+    if !body.continued.is_empty() || !body.cancelled.is_empty() {
+        client.api().post("/v1/steps/resume", body).await
+    } else if body.steps.is_empty() {
+        Ok(Vec::new())
+    } else {
+        // The coordinators of version 0.5.0 have only this route.
+        client.api().post("/v1/steps", &body.steps).await
     }
-    client.api().post("/v1/steps", &bodies).await
+}
+
+/// The earlier sweeps of these steps.
+///
+/// # Errors
+/// The fleet does not answer, or is too old.
+pub async fn runs(client: &Client, files: &[SpecFile]) -> Result<StepRuns, Error> {
+    let query = StepRunsQuery {
+        file: files.first().and_then(|file| file.spec.step.file),
+        steps: files.iter().map(|file| file.spec.name.clone()).collect(),
+    };
+    let runs = client.api().post("/v1/steps/runs", &query).await;
+    runs.map_err(|failure: Error| match failure.kind {
+        ErrorKind::Unreachable => failure,
+        _ => failure.hint("if the coordinator is an older version of bonfire, upgrade it: --resume of a pipeline needs its record of the steps"),
+    })
 }

@@ -294,7 +294,7 @@ fn with_shell(written: &Program) -> (Program, Vec<Problem>) {
 
 /// The file of the image, unless workers get it from a registry, or from an absolute path on a
 /// shared disk.
-fn image_to_upload(file: &SpecFile) -> Option<PathBuf> {
+pub fn image_to_upload(file: &SpecFile) -> Option<PathBuf> {
     let image = Path::new(file.spec.program.as_ref()?.local_image()?);
     image.is_relative().then(|| file.folder().join(image))
 }

@@ -112,6 +112,7 @@ impl Cluster {
         sweep.large_outputs.notes.remove(&id.number);
 
         let id = AttemptId { trial: id, attempt };
+        self.record_start(id);
         for place in places {
             self.note_gpus(id, place);
         }

@@ -27,7 +27,9 @@ pub use fleet::gpu_use::UserGpus;
 pub(crate) use fleet::slots_of;
 pub use fleet::{Fleet, WorkerState};
 pub use pipeline::input_folder;
-pub use pipeline::inputs::{Input, TrialFiles};
+pub use pipeline::input_request::InputRequest;
+pub use pipeline::inputs::{Input, InputWarnings, TrialFiles};
+pub use pipeline::succession::HoldEnd;
 pub(crate) use search::events::trial_events;
 pub use search::imported_trials::{EarlierSweep, SOURCE_TRIALS_MAX};
 pub use search::population::Move;
@@ -137,6 +139,17 @@ impl Cluster {
                 Ok(vec![])
             }
             Command::SubmitSteps { steps, at } => self.submit_steps(steps, at),
+            Command::CheckInputs => {
+                self.named.checks_inputs = true;
+                Ok(vec![])
+            }
+            Command::WarnOfInputs { sweep, warnings } => self.warn_of_inputs(sweep, warnings),
+            Command::SubmitPipeline {
+                steps,
+                cancelled,
+                at,
+            } => self.submit_pipeline(steps, &cancelled, at),
+            Command::ControlStep { sweep, action, at } => self.control_step(sweep, action, at),
             Command::SetStepRows {
                 sweep,
                 before,

@@ -19,6 +19,7 @@ use crate::model::hold::Cordon;
 use crate::model::observation::Progress;
 use crate::model::origin::Origin;
 use crate::model::place::Place;
+use crate::model::step_settings::Submitted;
 use crate::model::worker::WorkerInfo;
 use crate::spec::Limits;
 
@@ -395,6 +396,53 @@ pub enum Command {
         sweep: SweepId,
         record: crate::model::mlflow::MlflowRecord,
     },
+    /// From here on, a step gets the files of lost attempts too, and waits while files are missing.
+    /// Logged before the first submission of a step. Steps that have started earlier in the log
+    /// must start in the same way whenever the log is read.
+    CheckInputs,
+    /// Adds warnings, as topics and texts, about files of a step's inputs. The state cannot find
+    /// such gaps, because the names of packed files are in blobs.
+    WarnOfInputs {
+        sweep: SweepId,
+        warnings: Vec<(String, String)>,
+    },
+    /// Like `SubmitSteps`, with what `--resume` needs to know later. Also cancels the sweeps of the
+    /// pipeline that are no longer wanted.
+    SubmitPipeline {
+        steps: Vec<(NewStep, StepOrigin)>,
+        cancelled: Vec<SweepId>,
+        at: WallMs,
+    },
+    ControlStep {
+        sweep: SweepId,
+        action: StepAction,
+        at: WallMs,
+    },
+}
+
+/// How a new sweep of a step relates to the step's file, and to earlier sweeps.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct StepOrigin {
+    pub submitted: Submitted,
+    /// The sweeps that must have ended before the new sweep starts.
+    pub replaced: Vec<SweepId>,
+    /// Earlier sweeps whose fingerprints differ at most in their inputs, newest first.
+    pub candidates: Vec<SweepId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum StepAction {
+    /// Like [`Command::EditSweep`] for limits, memory, priority and retries. A sweep that has ended
+    /// accepts them too, and stays ended.
+    Steer { before: Digest, spec: String },
+    /// Lets the unfinished trials run, and records the values that the step's file has now.
+    Continue { submitted: Submitted },
+    /// Completes a held step without a trial, because this candidate had the same inputs.
+    Keep { candidate: SweepId },
+    /// No candidate of a held step had the same inputs. Cancels those that have not ended.
+    Replace,
+    /// Lets a held step start, because the sweeps that it replaces have ended.
+    Release,
 }
 
 /// The fields of [`Command::SubmitSweep`] for a step of a pipeline.

@@ -239,6 +239,11 @@ pub enum WorkerEvent {
         id: AttemptId,
         seen: crate::model::observation::SeenFiles,
     },
+    /// The files that a step of a pipeline names, at the start or at the end of the attempt.
+    ListedFiles {
+        id: AttemptId,
+        report: Box<crate::model::step_files::FileReport>,
+    },
 }
 
 impl WorkerEvent {
@@ -257,6 +262,7 @@ impl WorkerEvent {
             | WorkerEvent::CountsEpochs { id, .. }
             | WorkerEvent::Imported { id, .. }
             | WorkerEvent::SawFiles { id, .. }
+            | WorkerEvent::ListedFiles { id, .. }
             | WorkerEvent::ImageResolved { id, .. } => Some(*id),
             WorkerEvent::Prepared { .. } => None,
         }

@@ -67,6 +67,7 @@ impl RestoreMark {
             | WorkerEvent::CountsEpochs { id, .. }
             | WorkerEvent::Imported { id, .. }
             | WorkerEvent::SawFiles { id, .. }
+            | WorkerEvent::ListedFiles { id, .. }
             | WorkerEvent::ImageResolved { id, .. } => id,
             // The key of prepared data is a digest, which means the same in every fleet.
             WorkerEvent::Prepared { .. } => return,

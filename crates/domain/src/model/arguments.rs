@@ -1,5 +1,6 @@
 //! Fills in the placeholders in the arguments of a command.
 
+mod inputs;
 mod warnings;
 
 use std::collections::BTreeSet;
@@ -11,20 +12,19 @@ use crate::spec::{
     value_json,
 };
 
+pub use inputs::InputPlaceholders;
 pub use warnings::argument_warnings;
 
 /// The program and its arguments for a trial.
 ///
 /// - `spec`: the spec of the sweep, including its search.
 /// - `resume`: the checkpoint from which the trial continues.
-/// - `inputs`: the folder of all inputs. With `None`, the command shows the environment variable
-///   for that folder.
 pub fn command_of(
     program: &Program,
     spec: &Spec,
     parameters: &Assignment,
     resume: Option<&Path>,
-    inputs: Option<&Path>,
+    inputs: &InputPlaceholders,
 ) -> Vec<String> {
     let names = parameter_names(spec);
     let mut values = parameters.clone();
@@ -44,16 +44,11 @@ pub fn command_of(
         }
     }
 
-    for source in spec.step.sources() {
-        let path = inputs
-            .unwrap_or("$BONFIRE_INPUTS".as_ref())
-            .join(source.place());
-        values
-            .entry(source.key())
-            .or_insert(Value::Text(path.display().to_string()));
+    for (name, value) in &inputs.0 {
+        values.entry(name.clone()).or_insert_with(|| value.clone());
     }
 
-    let mut command = fill_all(program, &names, &values);
+    let mut command = fill_all(program, &names, &spec.input_values(), &values);
     let port = Torchrun::find(&command).map_or(0..0, |torchrun| torchrun.port_arguments());
     command.drain(port); // each trial gets a port of its own
     if spec.resources.min_workers() < spec.resources.workers {
@@ -82,8 +77,13 @@ pub fn fill_name_and_file_patterns(program: &mut Program, label: &str, parameter
 }
 
 /// Fills in all arguments. `names` has all parameters of the search. `values` has the parameters of
-/// this trial, and the other placeholders.
-fn fill_all(program: &Program, names: &BTreeSet<&str>, values: &Assignment) -> Vec<String> {
+/// this trial, and the other placeholders. `of_inputs` names the parameters of the inputs' trials.
+fn fill_all(
+    program: &Program,
+    names: &BTreeSet<&str>,
+    of_inputs: &BTreeSet<String>,
+    values: &Assignment,
+) -> Vec<String> {
     // The parameters that no argument names.
     let mut unnamed = names.clone();
     for argument in &program.command {
@@ -94,9 +94,11 @@ fn fill_all(program: &Program, names: &BTreeSet<&str>, values: &Assignment) -> V
         }
     }
 
+    let mut names = names.clone();
+    names.extend(of_inputs.iter().map(String::as_str));
     let expand = |argument: &String| match prefix_of_all(argument) {
         Some(prefix) => Some(assignments(program, prefix, &unnamed, values)),
-        None => fill(program, argument, names, values).map(|argument| vec![argument]),
+        None => fill(program, argument, &names, values).map(|argument| vec![argument]),
     };
 
     // An item is a group of arguments that belong together, such as an option and its value. If one
@@ -277,7 +279,13 @@ mod tests {
         }
         let program = spec.program.as_ref().unwrap();
         assert_eq!(
-            command_of(program, &spec, &values, resume.map(Path::new), None),
+            command_of(
+                program,
+                &spec,
+                &values,
+                resume.map(Path::new),
+                &InputPlaceholders::unfilled(&spec)
+            ),
             expected
         );
     }

@@ -155,6 +155,11 @@ const CAPABILITIES: &[Capability] = &[
         is_needed: |spec| spec.is_warm_start() || spec.continuation.stages.len() > 1,
         lack: "start from another model (model.from), or repeat the stages of a trial: upgrade them",
     },
+    Capability {
+        name: "input-values",
+        is_needed: Spec::has_inputs_beyond_paths,
+        lack: "fill inputs into env or parameters, or fill in the trial or the parameters of an input: upgrade them",
+    },
 ];
 const _: () = assert!(CAPABILITIES.len() < u64::BITS as usize);
 

@@ -14,7 +14,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 pub use self::links::{Links, follow_links, link_target};
-pub use self::manifest::{FileManifest, ManifestFile, Span};
+pub use self::manifest::{FileDetails, FileKind, FileManifest, ManifestFile, Omission, Span};
 use crate::dataset::BlobRef;
 use crate::id::AttemptId;
 
@@ -24,6 +24,11 @@ pub const FILES_MAX: usize = 100_000;
 pub const NAMED_BYTES_MAX: u64 = 2 << 40;
 /// The default for the time after which a worker deletes outputs that the fleet has not stored.
 pub const KEEP_SECONDS: u64 = 30 * 24 * 3_600;
+
+/// The folder among a trial's artifacts with the checkpoints that did not reach the fleet.
+pub const UNSTORED: &str = "unstored-checkpoints";
+/// The topic of the warning that a program in place has outputs which its worker could not copy.
+pub const UNCOPIED_OUTPUTS: &str = "keep";
 
 /// The end of the line in a trial's log that says how many older checkpoints were deleted. `bonfire
 /// run` repeats that line.
@@ -48,6 +53,12 @@ const CREDENTIALS: &[&str] = &[
 /// Whether a file or folder is a well-known place of credentials.
 pub fn is_credentials(path: &Path) -> bool {
     CREDENTIALS.iter().any(|end| path.ends_with(end))
+}
+
+/// Whether `path` is `folder`, or is below that folder.
+pub fn is_within(path: &str, folder: &str) -> bool {
+    path.strip_prefix(folder)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// The attempt, or the member of an attempt, that has written the outputs.
@@ -113,6 +124,10 @@ pub struct AttemptFacts {
     /// How many more files of the trial the replicated state may list one by one. Further files
     /// must be packed into a [`FileManifest`].
     pub entries_left: usize,
+    /// The files and folders that later steps of the same user name in their `inputs`. All that the
+    /// program leaves there is an output.
+    #[serde(default)]
+    pub named_by_steps: Vec<String>,
 }
 
 /// `POST /v1/outputs`. The log stores this type and the types below, so they never change.

@@ -101,11 +101,14 @@ pub(super) fn last_command(sweep: &Sweep, trial: &Trial) -> Option<Vec<String>> 
             .checkpoints
             .iter()
             .any(|checkpoint| checkpoint.attempt.without_member() < last.attempt.without_member());
+    let inputs = crate::model::arguments::InputPlaceholders::new(&spec, None, sweep.input_values());
+    let mut parameters = trial.parameters.clone();
+    inputs.fill(&mut program, &mut parameters);
     Some(crate::model::arguments::command_of(
         &program,
         &spec,
-        &trial.parameters,
+        &parameters,
         has_resumed.then_some("$BONFIRE_RESUME".as_ref()),
-        None,
+        &inputs,
     ))
 }

@@ -130,7 +130,8 @@ pub fn job_command(spec: &Spec) -> Option<String> {
     }
 
     let program = spec.program.as_ref()?;
-    let mut line = shell_line(&command_of(program, spec, &BTreeMap::new(), None, None));
+    let inputs = crate::model::arguments::InputPlaceholders::unfilled(spec);
+    let mut line = shell_line(&command_of(program, spec, &BTreeMap::new(), None, &inputs));
     if let Some((end, _)) = line.char_indices().nth(LISTED_COMMAND_MAX) {
         line.replace_range(end.., "...");
     }

@@ -160,7 +160,7 @@ pub fn dataset_of_user(name: &str, user: &str) -> String {
 /// that sweep's best trial.
 pub fn trial(cluster: &Cluster, text: &str) -> Result<TrialId, SelectError> {
     if matches!(text, "last" | "best") {
-        return in_sweep(cluster, sweep(cluster, "last")?, text);
+        return in_sweep(cluster, sweep_with_trials(cluster, "last")?, text);
     }
     let not_a_trial = || SelectError::NotATrial {
         text: text.to_owned(),
@@ -168,13 +168,20 @@ pub fn trial(cluster: &Cluster, text: &str) -> Result<TrialId, SelectError> {
     let (name, number) = text.rsplit_once('/').ok_or_else(not_a_trial)?;
     let number: u32 = number.parse().map_err(|_| not_a_trial())?;
     let id = TrialId {
-        sweep: sweep(cluster, name)?,
+        sweep: sweep_with_trials(cluster, name)?,
         number,
     };
     match cluster.trial(id) {
         Some(_) => Ok(id),
         None => Err(missing_trial(cluster, id.sweep, text)),
     }
+}
+
+/// Like [`sweep`], but a step that did not need to run stands for the sweep that has its results.
+pub fn sweep_with_trials(cluster: &Cluster, text: &str) -> Result<SweepId, SelectError> {
+    let id = sweep(cluster, text)?;
+    let kept = cluster.sweep(id).and_then(|sweep| sweep.kept_step());
+    Ok(kept.filter(|id| cluster.sweep(*id).is_some()).unwrap_or(id))
 }
 
 /// The `last` or the `best` trial of a sweep.

@@ -23,6 +23,15 @@ pub struct StepDocument {
     pub outdated: bool,
     /// The checkpoints of built-in models among the sweep's inputs, by input name.
     pub models: BTreeMap<String, String>,
+    /// Whether the sweep runs only if its inputs differ from those of an earlier sweep of the step.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compares_inputs: bool,
+    /// The earlier sweep that had the same inputs, and so has the results of this step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept: Option<String>,
+    /// A sweep that this sweep replaces, and that must end first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -44,9 +53,11 @@ impl StepDocument {
             _ => predecessor.sweep.clone(),
         };
         let names: Vec<String> = unfinished.map(name).collect();
-        self.waits.then(|| match &self.blocked {
-            Some(why) => format!("waits: {why}"),
-            None => format!("waits: {} must succeed first", list_names(&names)),
+        self.waits.then(|| match (&self.blocked, &self.replaces) {
+            (Some(why), _) => format!("waits: {why}"),
+            (None, Some(replaced)) => format!("waits: {replaced} must end first"),
+            (None, None) if names.is_empty() => "waits: its inputs are being checked".to_owned(),
+            (None, None) => format!("waits: {} must succeed first", list_names(&names)),
         })
     }
 }
@@ -69,7 +80,9 @@ pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocu
         let inherited = sweep.awaited().find_map(|id| {
             why_cannot_succeed(cluster.sweep(id)).or_else(|| blocked.get(&id).cloned())
         });
-        if let Some(why) = inherited.or(sweep.obstacle().map(str::to_owned)) {
+        let own = || why_replaced_cannot_end(cluster.unended_replaced(sweep.id)?);
+        let obstacle = sweep.obstacle().map(str::to_owned);
+        if let Some(why) = inherited.or(obstacle).or_else(own) {
             blocked.insert(sweep.id, why);
         }
     }
@@ -85,7 +98,14 @@ pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocu
     let document = |sweep: &Sweep| StepDocument {
         predecessors: sweep.predecessors().filter_map(related).collect(),
         followers: sweep.downstream_steps().filter_map(related).collect(),
-        waits: sweep.awaits_steps(),
+        waits: sweep.awaits_steps() && sweep.kept_step().is_none(),
+        compares_inputs: cluster.awaits_comparison(sweep.id) && !sweep.state.is_terminal(),
+        kept: sweep
+            .kept_step()
+            .and_then(|id| Some(cluster.sweep(id)?.name.clone())),
+        replaces: cluster
+            .unended_replaced(sweep.id)
+            .map(|replaced| replaced.name.clone()),
         blocked: if sweep.waits_for_workers() {
             blocked.get(&sweep.id).cloned()
         } else {
@@ -104,13 +124,18 @@ pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocu
     };
 
     let steps = sweeps.iter().filter(|sweep| {
-        sweep
-            .predecessors()
-            .chain(sweep.downstream_steps())
-            .next()
-            .is_some()
+        let mut related = sweep.predecessors().chain(sweep.downstream_steps());
+        related.next().is_some() || cluster.is_held(sweep.id)
     });
     steps.map(|sweep| (sweep.id, document(sweep))).collect()
+}
+
+fn why_replaced_cannot_end(replaced: &Sweep) -> Option<String> {
+    replaced.stranded_in_place().next()?;
+    Some(format!(
+        "{0} may still run on a lost worker, and would write to the same files. Wait until that worker is back; if you are sure that the job has ended there, use bonfire sweep delete {0}",
+        replaced.name
+    ))
 }
 
 fn why_cannot_succeed(predecessor: Option<&Sweep>) -> Option<String> {
@@ -133,6 +158,9 @@ fn why_cannot_succeed(predecessor: Option<&Sweep>) -> Option<String> {
             format!("mend it with bonfire sweep retry {name}")
         }
         1 => format!("continue it with bonfire trial resume {name}/0"),
+        _ if sweep.spec.step.file.is_some() => {
+            "run the pipeline with --resume for the unfinished trials".to_owned()
+        }
         _ => "submit it and its followers again".to_owned(),
     };
     Some(format!("{name} {end}; {remedy}"))

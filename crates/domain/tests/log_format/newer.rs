@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::messages::command::{Command, NewStep};
+use bonfire_domain::messages::command::{Command, NewStep, StepAction, StepOrigin};
 use bonfire_domain::messages::order::WorkerEvent;
 use bonfire_domain::model::fault::{Failure, failed};
 use bonfire_domain::model::gpu_time::{Day, GpuTime, MeasuredLoad};
@@ -98,6 +98,7 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         at,
     };
 
+    let control_step = |action| Command::ControlStep { sweep, action, at };
     vec![
         ("deliver", deliver(id, BlobRef { digest, bytes: 4 }, at)),
         ("release-slot", Command::ReleaseSlot { worker, id, at }),
@@ -247,7 +248,82 @@ pub fn examples() -> Vec<(&'static str, Command)> {
                 },
             },
         ),
+        ("check-inputs", Command::CheckInputs),
+        ("submit-pipeline", submit_pipeline(sweep, at)),
+        (
+            "steer-step",
+            control_step(StepAction::Steer {
+                before: Digest::of(b"spec"),
+                spec: "{}".to_owned(),
+            }),
+        ),
+        (
+            "continue-step",
+            control_step(StepAction::Continue {
+                submitted: BTreeMap::from([("limits.time".to_owned(), "ab".to_owned())]),
+            }),
+        ),
+        (
+            "keep-step",
+            control_step(StepAction::Keep { candidate: sweep }),
+        ),
+        ("replace-step", control_step(StepAction::Replace)),
+        ("release-step", control_step(StepAction::Release)),
+        ("listed-files", report(listed_files(id))),
+        (
+            "warn-of-inputs",
+            Command::WarnOfInputs {
+                sweep,
+                warnings: vec![("topic".to_owned(), "text".to_owned())],
+            },
+        ),
     ]
+}
+
+fn submit_pipeline(earlier: SweepId, at: WallMs) -> Command {
+    let step = NewStep {
+        request: 1,
+        name: "a-b".to_owned(),
+        spec: "{}".to_owned(),
+        dataset: None,
+        origin: Default::default(),
+        hand_over: None,
+    };
+    let origin = StepOrigin {
+        submitted: BTreeMap::from([("limits.time".to_owned(), "ab".to_owned())]),
+        replaced: vec![earlier],
+        candidates: vec![earlier, earlier],
+    };
+    Command::SubmitPipeline {
+        steps: vec![(step, origin)],
+        cancelled: vec![earlier],
+        at,
+    }
+}
+
+fn listed_files(id: AttemptId) -> WorkerEvent {
+    use bonfire_domain::model::step_files::{FileReport, Listing, OutputsInPlace, Stamp};
+
+    let stamp = Stamp {
+        bytes: 3,
+        modified_ns: 4,
+        digest: Some(Digest::of(b"row")),
+    };
+    let listing = Listing {
+        files: BTreeMap::from([("rows.csv".to_owned(), stamp)]),
+        is_partial: true,
+    };
+    let report = FileReport {
+        roots: BTreeMap::from([("/data".to_owned(), listing)]),
+        listed: ["/data".to_owned()].into(),
+        outputs: Some(OutputsInPlace {
+            kept: vec!["/a/model.pt".to_owned()],
+            is_partial: false,
+            checkpoints: vec!["/a/last.pt".to_owned()],
+        }),
+    };
+    let report = Box::new(report);
+    WorkerEvent::ListedFiles { id, report }
 }
 
 fn deliver(id: AttemptId, blob: BlobRef, at: WallMs) -> Command {

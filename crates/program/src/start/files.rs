@@ -221,6 +221,8 @@ impl ProgramLaunch<'_> {
         Ok(here::InitialFiles {
             keep_matches: here::keep_matches(&self.folder.work, keep.unwrap_or_default())
                 .map_err(unusable)?,
+            named_paths: self.local.named_by_steps.clone(),
+            named_files: here::named_files(&self.folder.work, &self.local.named_by_steps),
             restored: versions_below(&self.folder.private).into_iter().collect(),
         })
     }

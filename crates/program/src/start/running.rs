@@ -22,6 +22,7 @@ use crate::report::metrics::MetricsLine;
 use crate::report::reader::ReportReader;
 use crate::save::saver::CheckpointSaver;
 use crate::save::watch::ProgramExitKind;
+use crate::step_files::StepFiles;
 use crate::team::TeamMembership;
 
 /// Holds all that the executor needs while a program runs. Each part owns its state, and no part
@@ -47,6 +48,7 @@ pub struct RunningProgram<'a> {
     pub clients: AttachedClients,
     /// With `workdir: here`: the files that existed before the start.
     pub(super) initial_files: InitialFiles,
+    pub step_files: Option<StepFiles>,
     pub(super) _ports: Vec<PortClaim>,
 }
 

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::messages::order::{Peer, StartOrder};
+use bonfire_domain::model::arguments::InputPlaceholders;
 use bonfire_domain::model::checkpoint::CheckpointManifest;
 use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::model::metric::Point;
@@ -121,6 +122,10 @@ pub struct LocalProgram {
     pub data_folder: Option<PathBuf>,
     /// The folder in the cache that has all `inputs`.
     pub inputs_folder: Option<PathBuf>,
+    /// The values for placeholders such as `inputs.winner.lr`.
+    pub input_values: bonfire_domain::search::Assignment,
+    /// For a step in place: the files and folders that later steps name in their `inputs`.
+    pub named_by_steps: Vec<String>,
     pub data_address: Option<String>,
     /// Data folder of the worker, where the results of `setup` are kept.
     pub worker_dir: PathBuf,
@@ -150,6 +155,14 @@ pub struct LocalProgram {
 }
 
 impl LocalProgram {
+    pub fn input_placeholders(&self, spec: &bonfire_domain::spec::Spec) -> InputPlaceholders {
+        InputPlaceholders::new(
+            spec,
+            self.inputs_folder.as_deref(),
+            self.input_values.clone(),
+        )
+    }
+
     /// Whether Docker or Podman starts its processes, so that they are not descendants of the
     /// executor.
     pub fn is_detached(&self) -> bool {
@@ -346,6 +359,7 @@ pub enum ExecutorMessage {
     /// All Python packages that the program has imported so far.
     Imported(Vec<String>),
     SawFiles(bonfire_domain::model::observation::SeenFiles),
+    ListedFiles(Box<bonfire_domain::model::step_files::FileReport>),
     /// The evaluation at `step` is from a validation that was cut short. `value`: the last one of
     /// that validation.
     Withdrawn {

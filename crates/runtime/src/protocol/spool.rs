@@ -25,6 +25,8 @@ const SENT_LINKS: &str = "sent-links";
 const SOURCES: &str = "saved-paths";
 /// The checkpoints of a program that have a manifest.
 const PACKED: &str = "packed-checkpoints";
+/// The files in a user's folder that lie beside the outputs of a program in place.
+const UNCOPIED: &str = "uncopied-files";
 
 /// Folders in the attempt's folder: copies that are to become checkpoints, the parts of shared
 /// checkpoints, and a container's home.
@@ -222,6 +224,19 @@ pub fn final_versions(spool: &Path) -> BTreeSet<Version> {
         .into_iter()
         .flatten()
         .collect()
+}
+
+/// Notes files that lie beside the outputs of a program in place, but are no outputs.
+pub fn note_uncopied(spool: &Path, names: &[String]) {
+    append(
+        &spool.join(UNCOPIED),
+        &(serde_json::to_string(names).unwrap_or_default() + "\n"),
+    );
+}
+
+/// What [`note_uncopied`] has noted.
+pub fn uncopied_files(spool: &Path) -> Vec<String> {
+    json_lines::<Vec<String>>(&spool.join(UNCOPIED)).concat()
 }
 
 /// The symbolic links that [`note_sent`] has found, by relative path. `None` if the program has not

@@ -92,7 +92,9 @@ pub use objectives::warnings;
 pub use optimizer::{
     ClassWeights, LossSpec, OptimizerKind, OptimizerSpec, ScheduleKind, ScheduleSpec,
 };
-pub use pipeline::{INPUTS, InputSource, STEPS_MAX, Step, order_steps, split_documents};
+pub use pipeline::{
+    INPUT_TRIAL, INPUTS, InputSource, STEPS_MAX, Step, fill_inputs, order_steps, split_documents,
+};
 pub use pretrained::{PretrainedSpec, TrainedPart};
 pub(crate) use probe::{candidates, meet_conditions};
 pub use problem::{Pos, Problem, render_problems};

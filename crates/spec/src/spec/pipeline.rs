@@ -1,10 +1,13 @@
 //! `after` and `inputs`: a sweep as a step of a pipeline. Also splits a file with several specs,
 //! and orders its steps.
 
+mod placeholders;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::placeholders::{INPUT_TRIAL, fill_inputs};
 use super::problem::{Problem, Sink};
 use super::tree::Node;
 use super::{Spec, suggest};
@@ -123,8 +126,13 @@ impl Spec {
         self.data.iter().any(|data| is_input(&data.dataset))
     }
 
-    /// Why the sweep of this spec will have no files for the input `key` of `follower`.
-    pub fn why_no_input_for(&self, follower: &Spec, key: &str) -> Option<&'static str> {
+    /// Why the sweep of this spec cannot give `follower` what it needs of its input `key`.
+    pub fn why_no_input_for(&self, follower: &Spec, key: &str) -> Option<String> {
+        let no_files = self.why_no_files_for(follower, key).map(str::to_owned);
+        no_files.or_else(|| self.why_no_values_for(follower, key))
+    }
+
+    fn why_no_files_for(&self, follower: &Spec, key: &str) -> Option<&'static str> {
         let is_source = follower
             .continuation
             .from
@@ -154,6 +162,7 @@ pub(super) fn is_input(path: &str) -> bool {
 
 /// Reports invalid names and combinations.
 pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
+    placeholders::check(root, spec, sink);
     let mut refuse = |key: &str, message: &str| sink.push(root.position_of(key), key, message);
     if spec.step.inputs.len() > STEPS_MAX {
         refuse("inputs", &format!("may have at most {STEPS_MAX} entries"));
@@ -245,11 +254,12 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
 const FOR_PROGRAMS: &str = "a program gets an input as a path: put {inputs.NAME} into its command";
 
 /// The YAML documents of a text. Empty lines stand for the earlier documents, so that positions are
-/// those in the whole text.
+/// those in the whole text. Documents with only comments are left out.
 pub fn split_documents(text: &[u8]) -> Vec<Vec<u8>> {
     let mut documents = Vec::new();
     let mut current = Vec::new();
     let mut has_content = false;
+    let mut separators = 0;
     let is_content = |line: &[u8]| !matches!(line.trim_ascii(), [] | [b'#' | b'%', ..] | b"...");
     let unmarked = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
     for (number, line) in unmarked.split_inclusive(|byte| *byte == b'\n').enumerate() {
@@ -259,6 +269,7 @@ pub fn split_documents(text: &[u8]) -> Vec<Vec<u8>> {
         {
             Some(_) if documents.len() > STEPS_MAX => break,
             Some(rest) => {
+                separators += 1;
                 if has_content {
                     documents.push(std::mem::replace(&mut current, vec![b'\n'; number]));
                 }
@@ -271,8 +282,10 @@ pub fn split_documents(text: &[u8]) -> Vec<Vec<u8>> {
             }
         }
     }
+    // A single `---` before the only spec marks its start, and separates nothing.
+    let is_one_document = documents.is_empty() && separators <= 1;
     documents.extend(has_content.then_some(current));
-    if documents.len() < 2 {
+    if is_one_document || documents.is_empty() {
         return vec![text.to_vec()];
     }
     documents
@@ -430,5 +443,6 @@ mod tests {
             expected.map(str::as_bytes)
         );
         assert_eq!(split_documents(b"---\na: 1\n"), [b"---\na: 1\n"]);
+        assert_eq!(split_documents(b"a: 1\n---\n# b: 1\n"), [b"a: 1\n"]);
     }
 }

@@ -217,6 +217,13 @@ pub(super) fn parse_with(syntax: Syntax, text: &[u8], hint: &str) -> Result<Node
         );
     }
 
+    // A pipeline whose other steps are commented out has empty documents beside its only spec.
+    let documents = super::split_documents(text.as_bytes());
+    let text = match &documents[..] {
+        [only] => std::str::from_utf8(only).unwrap_or(text),
+        _ => text,
+    };
+
     let mut builder = Builder {
         syntax,
         ..Builder::default()

@@ -92,6 +92,11 @@ fn events_round_trip() {
         files: [("train.py".to_owned(), bonfire_domain::Digest::of(b"pass"))].into(),
     };
     check_round_trip(WorkerEvent::SawFiles { id, seen });
+    let report = Box::new(bonfire_domain::model::step_files::FileReport {
+        listed: ["/home/ann/src".to_owned()].into(),
+        ..Default::default()
+    });
+    check_round_trip(WorkerEvent::ListedFiles { id, report });
 
     check_round_trip(WorkerEvent::ImageResolved { id: ID, digest });
     let failures = [

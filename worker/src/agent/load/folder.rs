@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bonfire_domain::Digest;
 use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::model::outputs::Writer;
-use bonfire_domain::spec::Program;
+use bonfire_domain::spec::{Program, Spec};
 
 use super::Loader;
 use crate::agent::outputs::{AttemptFolders, LockedTrialFolder, OutputStorage, TRIAL_PREFIX};
@@ -72,10 +72,13 @@ impl Loader {
         } else {
             program.keep.clone()
         };
-        let record =
+        let mut record =
             self.host
                 .outputs
                 .record(writer, &self.spool_of(order), keep, program.secrets.clone());
+        record.is_step =
+            Spec::from_canonical(&order.spec).is_ok_and(|spec| spec.step.file.is_some());
+        record.is_in_place = program.here.is_some();
         let folder = AttemptFolders::new(&path, record);
         LockedTrialFolder { folder, lock }.prepare().await
     }

@@ -9,7 +9,7 @@ use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 pub(super) struct DeliveryReceipt(());
 
 /// Asks the coordinator for the output policy of `writer`. For `bytes`, see [`Inquiry::bytes`].
-pub(super) async fn request_policy(
+pub(in crate::agent) async fn request_policy(
     fetcher: &BlobFetcher,
     writer: &Writer,
     bytes: u64,

@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use bonfire_domain::model::outputs::Writer;
+use bonfire_domain::model::outputs::{Writer, is_within};
 use bonfire_domain::{AttemptId, Digest, WallMs};
 use bonfire_launch::files::remove_all;
 use bonfire_runtime::machine;
@@ -45,6 +45,13 @@ pub struct OutputRecord {
     pub seal: Option<String>,
     /// `keep` in the spec.
     pub keep: Option<Vec<String>>,
+    /// Whether the sweep is a step of a pipeline's file.
+    pub is_step: bool,
+    /// Whether the program runs in its user's folder. The working directory then has no code, but
+    /// only restored checkpoints and copies of the outputs.
+    pub is_in_place: bool,
+    /// See `AttemptFacts::named_by_steps`.
+    pub named_by_steps: Vec<String>,
     /// `secrets` in the spec: the names of the secrets.
     pub secrets: Vec<String>,
     /// A digest of the values of the secrets.
@@ -59,6 +66,13 @@ pub struct OutputRecord {
     pub is_unpacked: bool,
     /// When the fleet first refused the files. The time limit for keeping them counts from then.
     pub since: Option<WallMs>,
+}
+
+impl OutputRecord {
+    /// Whether a later step names this file, or a folder above the file, in its `inputs`.
+    pub(super) fn is_named_by_step(&self, name: &str) -> bool {
+        self.named_by_steps.iter().any(|path| is_within(name, path))
+    }
 }
 
 /// The paths that hold one attempt's outputs, in `spool` or set aside, together with the attempt's

@@ -6,17 +6,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use bonfire_domain::model::outputs::{Links, RankPart, is_credentials, link_target};
+use bonfire_domain::model::outputs::{Links, RankPart, UNSTORED, is_credentials, link_target};
 use bonfire_runtime::protocol::spool::{
-    CHUNKS_PREFIX, HOME, RIVAL, SAVES, SHARDS, Version, checkpoint_names, checkpoint_sources,
-    final_versions, guest_lock, saved_versions, sent_files, stamp_of, work_folder,
+    CHUNKS_PREFIX, HOME, Listing, RIVAL, SAVES, SHARDS, Version, checkpoint_names,
+    checkpoint_sources, final_versions, guest_lock, saved_versions, sent_files, stamp_of,
+    work_folder,
 };
 
 use super::folder::AttemptFolders;
 
-/// The name of the folder for checkpoints that did not reach the fleet. It is used both in the
-/// attempt's folder and in artifact names.
-pub(super) const UNSTORED: &str = "unstored-checkpoints";
 /// In the attempt's folder, a plain `bonfire.save` of rank N writes `rank-N.json`, and links its
 /// files into `rank-N`.
 const RANK_PREFIX: &str = "rank-";
@@ -62,6 +60,11 @@ pub(super) enum OutputRole {
 }
 
 impl OutputFile {
+    /// Whether the file is still as in the listing.
+    pub fn is_among(&self, listing: &Listing) -> bool {
+        listing.get(&self.name) == Some(&(self.bytes, self.modified))
+    }
+
     fn version(&self) -> Version {
         (
             self.name.rsplit('/').next().unwrap_or_default().to_owned(),
@@ -138,7 +141,8 @@ impl AttemptFolders {
         }
     }
 
-    /// The new and changed files in the working directory and beside it.
+    /// The new and changed files in the working directory and beside it, and the files that later
+    /// steps name.
     fn files_in_trial_folder(&self) -> Vec<OutputFile> {
         let Some(initial_files) = sent_files(&self.spool) else {
             return Vec::new();
@@ -146,7 +150,9 @@ impl AttemptFolders {
 
         let work = self.work();
         let mut files = walk(&work, "", &|_| false);
-        files.retain(|file| initial_files.get(&file.name) != Some(&(file.bytes, file.modified)));
+        files.retain(|file| {
+            !file.is_among(&initial_files) || self.record.is_named_by_step(&file.name)
+        });
 
         // When a function of `bonfire.tune` ends cleanly, the files that it has written in the
         // mirror are linked into the working directory. The mirror is then skipped.

@@ -114,7 +114,10 @@ impl SelectionRules<'_> {
                 return decision;
             }
 
-            let is_requested = keep.is_some() || self.is_irreplaceable(file);
+            // A file that only a later step names is subject to the usual limits.
+            let is_only_for_step = self.record.is_named_by_step(&file.name)
+                && keep.as_ref().is_none_or(|keep| !matches(keep, file));
+            let is_requested = (keep.is_some() && !is_only_for_step) || self.is_irreplaceable(file);
             let is_large = !is_requested && facts.competes && !usual_budget.take(file);
             if is_large && let Some(permission) = Permission::beaten(facts) {
                 return OutputDecision::Delete(permission);
@@ -159,10 +162,7 @@ impl SelectionRules<'_> {
         let role = file.role;
         let facts = self.facts;
         let patterns = self.record.keep.as_deref().unwrap_or_default();
-        let matches_keep = keep.map(|keep| {
-            keep.matched_path_or_any_parents(&file.name, false)
-                .is_ignore()
-        });
+        let matches_keep = keep.map(|keep| matches(keep, file));
         let checkpoint_permission =
             Permission::in_checkpoint(role, facts).or(Permission::by_checkpoint_keep(role, facts));
         let keeps_nothing = keep.is_some() && patterns.is_empty();
@@ -177,7 +177,7 @@ impl SelectionRules<'_> {
                 Permission::no_output(role)
             }
             OutputRole::Unsaved if empty.is_some() => empty,
-            _ if matches_keep == Some(true) => None,
+            _ if matches_keep == Some(true) || self.record.is_named_by_step(&file.name) => None,
             // `keep: []` discards files that may be a checkpoint, except after a crash or a lost
             // worker: then such a file may be the newest complete checkpoint.
             OutputRole::Unsaved | OutputRole::PossiblyBest
@@ -210,6 +210,11 @@ impl SelectionRules<'_> {
         );
         file.role == OutputRole::PossiblyBest || (self.record.has_failed && belongs_to_checkpoint)
     }
+}
+
+pub(super) fn matches(keep: &Gitignore, file: &OutputFile) -> bool {
+    keep.matched_path_or_any_parents(&file.name, false)
+        .is_ignore()
 }
 
 /// Weights come first, and hidden files last.

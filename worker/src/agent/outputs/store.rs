@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::cluster::{NOT_KEPT_NOTES_MAX, list_names, not_kept_note};
 use bonfire_domain::model::outputs::{
-    AttemptFacts, Delivery, FileSet, Links, OutputPolicy, REPLACED_NOTE, Writer, link_target,
+    AttemptFacts, Delivery, FileDetails, FileSet, Links, OutputPolicy, REPLACED_NOTE, Writer,
+    link_target,
 };
 use bonfire_launch::secrets::secrets_of;
 use bonfire_runtime::machine::clock;
@@ -40,6 +41,8 @@ struct FilesToUpload {
     usual: Vec<OutputFile>,
     /// The fleet keeps these files until a better trial beats this trial.
     large: Vec<OutputFile>,
+    /// The names of the files that the program has written, and that are deleted without a copy.
+    dropped: Vec<String>,
 }
 
 /// Stores the outputs of one folder, and collects the permits to delete the local files.
@@ -51,6 +54,8 @@ pub(super) struct FolderStoreTask<'a> {
     pub permits: DeletionPermits,
     /// Lines for the trial's log.
     pub messages: Vec<String>,
+    /// Whether the coordinator has been told that more files will follow.
+    pub has_delivered_part: bool,
 }
 
 impl FolderStoreTask<'_> {
@@ -62,6 +67,10 @@ impl FolderStoreTask<'_> {
         let fetcher = &self.outputs.fetcher;
         let record = &mut self.folder.record;
         record.is_cut_short |= facts.is_broken;
+        // The files of other members have a prefix, and so are in no named folder.
+        if !record.is_in_place && self.writer.id.attempt.member() == 0 {
+            record.named_by_steps.clone_from(&facts.named_by_steps);
+        }
         let is_cancelled = Permission::by_cancel(record.is_discarded, facts).is_some();
         if record.is_cut_short && !is_cancelled && !record.is_unpacked {
             record.is_unpacked = true;
@@ -89,15 +98,16 @@ impl FolderStoreTask<'_> {
             match decision {
                 OutputDecision::Store { is_large: false } => sets.usual.push(file),
                 OutputDecision::Store { is_large: true } => sets.large.push(file),
-                OutputDecision::Delete(permission) => deleted.push((file, permission)),
+                OutputDecision::Delete(permission) => {
+                    sets.dropped.push(file.name.clone());
+                    deleted.push((file, permission));
+                }
                 OutputDecision::Leave(reason) => refused.push(RefusedFile { file, reason }),
                 OutputDecision::Wait => {}
             }
         }
 
-        let (mut delivery, uploaded) = self
-            .upload(sets, &policy, facts.entries_left, &mut refused)
-            .await?;
+        let (mut delivery, uploaded) = self.upload(sets, &policy, facts, &mut refused).await?;
 
         let expired =
             self.folder.record.since.and_then(|since| {
@@ -134,6 +144,7 @@ impl FolderStoreTask<'_> {
         // outputs, or that no files remain on the worker.
         if self.folder.is_aside()
             || facts.is_broken
+            || self.has_delivered_part
             || delivery != Delivery::new(self.writer.clone())
         {
             self.deliver(&delivery, uploaded).await?;
@@ -258,7 +269,7 @@ impl FolderStoreTask<'_> {
         &mut self,
         sets: FilesToUpload,
         policy: &OutputPolicy,
-        mut entries_left: usize,
+        facts: &AttemptFacts,
         refused: &mut Vec<RefusedFile>,
     ) -> Result<(Delivery, Vec<OutputFile>), FetchError> {
         let record = &self.folder.record;
@@ -273,15 +284,86 @@ impl FolderStoreTask<'_> {
         let mut delivery = Delivery::new(self.writer.clone());
         let mut uploaded = Vec::new();
         let mut last_delivery = Instant::now();
+        let mut entries_left = facts.entries_left;
+        let (mut links, mut of_folder) = self.links_and_folders(&sets, refused).await;
+
+        for (is_large, mut files) in [(false, sets.usual), (true, sets.large)] {
+            let single_blob_files: Vec<OutputFile> = files
+                .extract_if(.., |file| file.bytes <= policy.blob_bytes_max)
+                .take(ENTRIES_MAX.min(entries_left))
+                .collect();
+            entries_left -= single_blob_files.len();
+
+            // The files of the set that is being built.
+            let mut in_set = Vec::new();
+            for file in single_blob_files {
+                let set = file_set_of(&mut delivery, is_large);
+                match uploader.upload_as_blob(&file, set).await? {
+                    Ok(()) => {
+                        in_set.push(file.clone());
+                        uploaded.push(file);
+                    }
+                    Err(reason) => refused.push(RefusedFile { file, reason }),
+                }
+
+                if last_delivery.elapsed() > PARTIAL_DELIVERY_INTERVAL {
+                    let details = self.details_of(std::mem::take(&mut in_set), facts).await;
+                    uploader
+                        .upload_packed(Vec::new(), Links::new(), details, set)
+                        .await?;
+                    let part = std::mem::replace(&mut delivery, Delivery::new(self.writer.clone()));
+                    self.deliver_part(part, std::mem::take(&mut uploaded))
+                        .await?;
+                    last_delivery = Instant::now();
+                }
+            }
+
+            in_set.extend(files.iter().cloned());
+            let mut details = self.details_of(in_set, facts).await;
+            details.empty_folders.append(&mut of_folder.empty_folders);
+            details.omitted.append(&mut of_folder.omitted);
+            let set = file_set_of(&mut delivery, is_large);
+            let not_packed = uploader
+                .upload_packed(files.clone(), std::mem::take(&mut links), details, set)
+                .await?;
+            let paths: BTreeSet<&PathBuf> = not_packed
+                .iter()
+                .map(|refusal| &refusal.file.path)
+                .collect();
+            uploaded.extend(files.into_iter().filter(|file| !paths.contains(&file.path)));
+            refused.extend(not_packed);
+        }
+
+        Ok((delivery, uploaded))
+    }
+
+    /// The symbolic links, and the details that belong to no stored file.
+    async fn links_and_folders(
+        &mut self,
+        sets: &FilesToUpload,
+        refused: &[RefusedFile],
+    ) -> (Links, FileDetails) {
+        // A folder with refused files is processed repeatedly. This part is stored only once.
+        if self.folder.record.since.is_some() {
+            return Default::default();
+        }
+
+        let outputs = sets.usual.iter().chain(&sets.large);
+        let stored: Vec<String> = outputs
+            .chain(refused.iter().map(|refusal| &refusal.file))
+            .map(|file| file.name.clone())
+            .collect();
+        let dropped = sets.dropped.clone();
         let folder = self.folder.clone();
-        // A folder with refused files is processed repeatedly. Its symlinks are stored only the
-        // first time.
-        let is_repeat = folder.record.since.is_some();
-        let mut links = if is_repeat {
-            Links::new()
-        } else {
-            blocking(move || folder.links()).await
-        };
+        let (links, details) = blocking(move || {
+            let details = FileDetails {
+                empty_folders: folder.empty_folders(),
+                omitted: folder.omitted(&stored, dropped),
+                ..FileDetails::default()
+            };
+            (folder.links(), details)
+        })
+        .await;
 
         let outward_links: Vec<_> = links
             .iter()
@@ -294,55 +376,36 @@ impl FolderStoreTask<'_> {
                 list_names(&outward_links)
             ));
         }
+        (links, details)
+    }
 
-        for (is_large, mut files) in [(false, sets.usual), (true, sets.large)] {
-            let single_blob_files: Vec<OutputFile> = files
-                .extract_if(.., |file| file.bytes <= policy.blob_bytes_max)
-                .take(ENTRIES_MAX.min(entries_left))
-                .collect();
-            entries_left -= single_blob_files.len();
-
-            for file in single_blob_files {
-                match uploader
-                    .upload_as_blob(&file, file_set_of(&mut delivery, is_large))
-                    .await?
-                {
-                    Ok(()) => uploaded.push(file),
-                    Err(reason) => refused.push(RefusedFile { file, reason }),
-                }
-
-                if last_delivery.elapsed() > PARTIAL_DELIVERY_INTERVAL {
-                    let part = std::mem::replace(&mut delivery, Delivery::new(self.writer.clone()));
-                    self.deliver(&part, std::mem::take(&mut uploaded)).await?;
-                    // The delivery has released the reserved disk space, so reserve it again.
-                    request_policy(
-                        &uploader.fetcher,
-                        &self.writer,
-                        uploader.fetcher.left_bytes.load(Ordering::Relaxed),
-                    )
-                    .await?;
-                    last_delivery = Instant::now();
-                }
-            }
-
-            if !files.is_empty() || !links.is_empty() {
-                let not_packed = uploader
-                    .upload_packed(
-                        files.clone(),
-                        std::mem::take(&mut links),
-                        file_set_of(&mut delivery, is_large),
-                    )
-                    .await?;
-                let paths: BTreeSet<&PathBuf> = not_packed
-                    .iter()
-                    .map(|refusal| &refusal.file.path)
-                    .collect();
-                uploaded.extend(files.into_iter().filter(|file| !paths.contains(&file.path)));
-                refused.extend(not_packed);
-            }
+    async fn details_of(&self, files: Vec<OutputFile>, facts: &AttemptFacts) -> FileDetails {
+        if files.is_empty() {
+            return FileDetails::default();
         }
+        let folder = self.folder.clone();
+        // After a crash, the worker may be back before the coordinator knows of the loss.
+        let has_crashed = folder.record.is_cut_short && !self.writer.has_finished;
+        let is_broken = facts.is_broken || folder.record.has_failed || has_crashed;
+        blocking(move || folder.details_of(&files, is_broken)).await
+    }
 
-        Ok((delivery, uploaded))
+    /// Delivers the first files of a long upload.
+    async fn deliver_part(
+        &mut self,
+        mut part: Delivery,
+        files: Vec<OutputFile>,
+    ) -> Result<(), FetchError> {
+        // If the worker is lost now, later steps must not take this part for the whole.
+        let machine = &self.outputs.machine;
+        part.left = vec![format!("the upload from {machine} has not finished")];
+        self.deliver(&part, files).await?;
+        self.has_delivered_part = true;
+
+        // The delivery has released the reserved disk space, so reserve it again.
+        let fetcher = &self.outputs.fetcher;
+        let bytes = fetcher.left_bytes.load(Ordering::Relaxed);
+        request_policy(fetcher, &self.writer, bytes).await.map(drop)
     }
 
     async fn deliver(

@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bonfire_domain::model::checkpoint::CheckpointManifest;
-use bonfire_domain::model::outputs::AttemptFacts;
+use bonfire_domain::model::outputs::{AttemptFacts, UNSTORED};
 use bonfire_launch::files::{move_into, remove};
 use bonfire_runtime::protocol::draft::{Draft, PARTS};
 use bonfire_runtime::protocol::spool::{PackedCheckpoint, packed_checkpoints};
 
 use super::blocking;
 use super::folder::AttemptFolders;
-use super::list::{UNSTORED, entries};
+use super::list::entries;
 use crate::agent::blobs::archive::restore;
 use crate::agent::blobs::fetcher::BlobFetcher;
 use crate::agent::blobs::publish::cached_checkpoint_dir;

@@ -8,7 +8,9 @@ use std::sync::atomic::Ordering;
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::model::outputs::{FileManifest, FileSet, Links, ManifestFile, PackedFiles};
+use bonfire_domain::model::outputs::{
+    FileDetails, FileManifest, FileSet, Links, ManifestFile, PackedFiles,
+};
 use bonfire_launch::secrets::has_secret;
 use tokio::sync::mpsc;
 
@@ -68,8 +70,13 @@ impl OutputUploader {
         &self,
         files: Vec<OutputFile>,
         links: Links,
+        details: FileDetails,
         set: &mut FileSet,
     ) -> Result<Vec<RefusedFile>, FetchError> {
+        if files.is_empty() && links.is_empty() && details.is_empty() {
+            return Ok(Vec::new());
+        }
+
         let (sender, mut full_chunks) = mpsc::channel(1);
         let uploader = self.clone();
         let packing = blocking(move || uploader.pack(files, &sender));
@@ -94,9 +101,10 @@ impl OutputUploader {
                 })
                 .map(|(name, target)| (format!("{}{name}", self.prefix), target))
                 .collect(),
+            details: self.with_prefix(details),
         };
 
-        if !list.files.is_empty() || !list.links.is_empty() {
+        if !list.files.is_empty() || !list.links.is_empty() || !list.details.is_empty() {
             let manifest = self.fetcher.upload_bytes(list.encode()).await?;
             set.packed = Some(PackedFiles {
                 manifest,
@@ -106,6 +114,24 @@ impl OutputUploader {
         }
 
         Ok(refused)
+    }
+
+    fn with_prefix(&self, details: FileDetails) -> FileDetails {
+        let full = |name: String| format!("{}{name}", self.prefix);
+        FileDetails {
+            executables: details.executables.into_iter().map(full).collect(),
+            empty_folders: details.empty_folders.into_iter().map(full).collect(),
+            kinds: details
+                .kinds
+                .into_iter()
+                .map(|(name, kind)| (full(name), kind))
+                .collect(),
+            omitted: details
+                .omitted
+                .into_iter()
+                .map(|(name, why)| (full(name), why))
+                .collect(),
+        }
     }
 
     fn pack(

@@ -143,6 +143,9 @@ impl SlotSupervisors {
             (ExecutorMessage::SawFiles(seen), Some(id)) => {
                 return vec![event_input(slot, WorkerEvent::SawFiles { id, seen })];
             }
+            (ExecutorMessage::ListedFiles(report), Some(id)) => {
+                return vec![event_input(slot, WorkerEvent::ListedFiles { id, report })];
+            }
             (ExecutorMessage::Imported(packages), Some(id)) => {
                 return vec![event_input(slot, WorkerEvent::Imported { id, packages })];
             }

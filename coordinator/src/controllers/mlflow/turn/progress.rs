@@ -87,10 +87,10 @@ impl SweepProgress {
         }
     }
 
-    pub(in crate::controllers::mlflow) fn for_request() -> SweepProgress {
+    pub(in crate::controllers::mlflow) fn for_request(is_known_to_server: bool) -> SweepProgress {
         SweepProgress {
             is_requested: true,
-            ..SweepProgress::new(true)
+            ..SweepProgress::new(is_known_to_server)
         }
     }
 

@@ -115,6 +115,10 @@ impl Cluster {
                 self.record_seen_files(id, seen);
                 vec![]
             }
+            WorkerEvent::ListedFiles { id, report } => {
+                self.record_step_files(id, *report);
+                vec![]
+            }
             WorkerEvent::Imported { id, packages } => {
                 self.set_packages(id, packages);
                 vec![]
@@ -392,6 +396,7 @@ impl Cluster {
         self.check_not_handed_over(id, step)?;
         let sweep = self.sweep_mut(id.sweep)?;
         let fork_step = sweep.fork_step(id.number);
+        let is_handed_over = sweep.hands_over_checkpoint(id.number, step);
         let trial = sweep.live_mut(id.number)?;
         if !trial.checkpoints.iter().any(|c| c.step == step) {
             return Err(Refusal::NoSuchCheckpoint { step });
@@ -404,6 +409,9 @@ impl Cluster {
 
         let removed = super::remove_checkpoint(trial, step);
         self.release_checkpoints(removed.as_slice());
+        if is_handed_over {
+            self.record_deleted_checkpoint(id, step);
+        }
         Ok(vec![])
     }
 }

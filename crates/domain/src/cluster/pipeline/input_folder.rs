@@ -3,17 +3,22 @@
 //! Outputs may be *packed*: many files share a few blobs, and a manifest lists the byte range of
 //! each file, and the symbolic links.
 
+mod content;
+mod trial_folder;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Input, TrialFiles, check_artifact_name, list_names};
+pub use self::content::{InputContent, InputQuery};
+use self::trial_folder::TrialFolder;
+use crate::cluster::{Input, InputWarnings, list_names};
 use crate::dataset::BlobRef;
 use crate::id::Digest;
 use crate::model::checkpoint::Checkpoint;
-use crate::model::outputs::{FILES_MAX, FileManifest, Links, follow_links};
+use crate::model::outputs::{FileManifest, Omission, is_within};
 
 /// The response to `POST /v1/inputs`: the content of the folder, keyed by path.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -28,56 +33,66 @@ pub enum Content {
     Checkpoint(Box<Checkpoint>),
     /// A symbolic link to this target. The target is not among the stored outputs.
     Link(String),
+    /// Like `Spans`, for a file with the executable bit.
+    Executable(Vec<(BlobRef, Range<u64>)>),
+    EmptyFolder,
 }
 
-type Manifests = BTreeMap<Digest, Arc<FileManifest>>;
+/// The manifests of packed outputs, by their digests.
+pub type Manifests = BTreeMap<Digest, Arc<FileManifest>>;
 
 impl InputFolder {
-    /// Builds the folder for `inputs`. `manifests` must have the manifests of all packed outputs
-    /// among the inputs.
+    /// Builds the folder for `inputs`, and the warnings about files that may be incomplete.
+    /// `manifests` must have the manifests of all packed outputs among the inputs.
     ///
     /// # Errors
-    /// Fails if an input has no files.
+    /// Fails if an input has no files, or is known to lack some.
     pub fn of(
         inputs: &BTreeMap<String, Input>,
         manifests: &Manifests,
-    ) -> Result<InputFolder, String> {
+    ) -> Result<(InputFolder, InputWarnings), String> {
         let mut folder = InputFolder::default();
+        let mut warnings = Vec::new();
         for (name, input) in inputs {
-            let all = input
-                .trials
-                .iter()
-                .flat_map(|trial| contents(trial, manifests));
-            let (selected, other_files): (Vec<_>, Vec<_>) = all.partition(|(path, content)| {
-                is_within(path, &input.place)
-                    || (matches!(content, Content::Checkpoint(_) | Content::Link(_))
-                        && is_within(&input.place, path))
-            });
-
-            if selected.is_empty() {
-                let other_files: Vec<String> = other_files
-                    .iter()
-                    .filter_map(|(path, _)| Some(path.split_once('/')?.1.to_owned()))
-                    .collect();
-                let problem = match input.place.split_once('/') {
-                    Some((_, path)) if !other_files.is_empty() => {
-                        format!("has no {path}, but {}", list_names(&other_files))
-                    }
-                    _ => "has stored no files".to_owned(),
-                };
-                return Err(format!("inputs.{name}: {} {problem}", input.origin));
+            let key = format!("inputs.{name}");
+            let selection = Selection::of(input, manifests);
+            if let Some(problem) = selection.why_empty().or_else(|| selection.why_incomplete()) {
+                return Err(format!("{key}: {} {problem}", input.origin));
             }
-            folder.0.extend(selected);
+
+            warnings.extend(selection.warnings(&key));
+            let entries = selection.selected.entries.into_iter();
+            folder
+                .0
+                .extend(entries.map(|(path, entry)| (path, entry.content)));
         }
-        Ok(folder)
+        Ok((folder, warnings))
+    }
+
+    /// Removes what workers up to version 0.5.0 cannot read. Returns the paths that have changed.
+    pub fn drop_modes_and_empty_folders(&mut self) -> Vec<String> {
+        let mut changed = Vec::new();
+        self.0.retain(|path, content| {
+            if matches!(content, Content::Executable(_) | Content::EmptyFolder) {
+                changed.push(path.clone());
+            }
+            if let Content::Executable(spans) = content {
+                *content = Content::Spans(std::mem::take(spans));
+            }
+            *content != Content::EmptyFolder
+        });
+        changed
     }
 
     /// The size of the folder in bytes, if each entry takes `overhead` bytes more than its content.
     pub fn bytes(&self, overhead: u64) -> u64 {
         let size = |content: &Content| match content {
-            Content::Spans(spans) => spans.iter().map(|(_, range)| range.end - range.start).sum(),
+            Content::Spans(spans) | Content::Executable(spans) => {
+                spans.iter().map(|(_, range)| range.end - range.start).sum()
+            }
             Content::Text(text) | Content::Link(text) => text.len() as u64,
             Content::Checkpoint(checkpoint) => checkpoint.blobs().map(|blob| blob.bytes).sum(),
+            Content::EmptyFolder => 0,
         };
         self.0
             .values()
@@ -86,109 +101,110 @@ impl InputFolder {
     }
 }
 
-fn is_within(path: &str, folder: &str) -> bool {
-    path.strip_prefix(folder)
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+/// The part of its trials' files that an input names. All paths begin with the input's name.
+struct Selection<'a> {
+    input: &'a Input,
+    selected: TrialFolder,
+    /// The stored files outside of that part.
+    others: Vec<String>,
 }
 
-fn contents(trial: &TrialFiles, manifests: &Manifests) -> Vec<(String, Content)> {
-    let mut files = BTreeMap::new();
-    let mut links = Links::new();
-    for set in &trial.outputs {
-        for (name, blob) in &set.entries {
-            files.insert(name.clone(), Content::Spans(vec![(*blob, 0..blob.bytes)]));
+impl<'a> Selection<'a> {
+    fn of(input: &'a Input, manifests: &Manifests) -> Selection<'a> {
+        let place = &input.place;
+        let mut selected = TrialFolder::default();
+        let mut others = Vec::new();
+        for trial in &input.trials {
+            let folder = TrialFolder::of(trial, manifests);
+            let full_path = |name: String| format!("{}{name}", trial.prefix);
+            for (name, entry) in folder.entries {
+                let path = full_path(name);
+                let may_contain_place =
+                    matches!(entry.content, Content::Checkpoint(_) | Content::Link(_));
+                if is_within(&path, place) || (may_contain_place && is_within(place, &path)) {
+                    selected.entries.insert(path, entry);
+                } else {
+                    others.push(path);
+                }
+            }
+
+            let replaced = folder.replaced.into_iter().map(full_path);
+            selected
+                .replaced
+                .extend(replaced.filter(|path| is_within(path, place)));
+            // An input that names no folder is only the outputs, which never include the code.
+            if place.starts_with(&trial.prefix) {
+                let omitted = folder
+                    .omitted
+                    .into_iter()
+                    .map(|(name, why)| (full_path(name), why));
+                selected
+                    .omitted
+                    .extend(omitted.filter(|(path, _)| is_within(path, place)));
+            }
         }
-
-        let Some(manifest) = set
-            .packed
-            .as_ref()
-            .and_then(|packed| manifests.get(&packed.manifest.digest))
-        else {
-            continue;
-        };
-
-        links.extend(manifest.links.clone());
-        let chunks: BTreeMap<Digest, BlobRef> = manifest
-            .chunks
-            .iter()
-            .map(|chunk| (chunk.digest, *chunk))
-            .collect();
-
-        // The file names in a manifest have not been validated yet.
-        for file in manifest
-            .files
-            .iter()
-            .filter(|file| check_artifact_name(&file.name).is_ok())
-        {
-            let spans = manifest
-                .spans(file.offset, file.content.bytes)
-                .into_iter()
-                .map(|(chunk, range)| (chunks[&chunk], range))
-                .collect();
-            files.insert(file.name.clone(), Content::Spans(spans));
+        Selection {
+            input,
+            selected,
+            others,
         }
     }
 
-    resolve_links(&mut files, &links);
-    if let Some(checkpoint) = &trial.checkpoint {
-        let content = Content::Checkpoint(Box::new(checkpoint.clone()));
-        files.insert("checkpoint".to_owned(), content);
-    }
-
-    // If the program wrote its own `parameters.json`, the next step expects that file, so do not
-    // replace it.
-    if let Some(json) = &trial.parameters {
-        files
-            .entry("parameters.json".to_owned())
-            .or_insert_with(|| Content::Text(format!("{json}\n")));
-    }
-
-    files
-        .into_iter()
-        .map(|(name, content)| (format!("{}{name}", trial.prefix), content))
-        .collect()
-}
-
-/// Replaces each symbolic link with a copy of its target, because an input may select the link but
-/// not the target. A link stays a link if its target is not stored, such as a file on a shared
-/// disk.
-fn resolve_links(files: &mut BTreeMap<String, Content>, links: &Links) {
-    let mut link_targets: Vec<_> = links
-        .keys()
-        .filter(|name| check_artifact_name(name).is_ok())
-        .map(|name| {
-            let target = follow_links(links, name).filter(|target| !is_within(name, target));
-            (name, target)
+    fn why_empty(&self) -> Option<String> {
+        if !self.selected.entries.is_empty() {
+            return None;
+        }
+        Some(match self.input.place.split_once('/') {
+            Some((_, path)) if !self.others.is_empty() => {
+                format!("has no {path}, but {}", list_paths(&self.others))
+            }
+            _ => "has stored no files".to_owned(),
         })
-        .collect();
-    // Links to folders are handled last, deepest link first, so that the copy of a folder includes
-    // the links inside that folder.
-    link_targets.sort_by_cached_key(|(name, target)| {
-        let may_be_folder = target
-            .as_ref()
-            .is_some_and(|target| !files.contains_key(target));
-        (may_be_folder, std::cmp::Reverse(name.matches('/').count()))
-    });
-
-    let files_max = files.len() + FILES_MAX;
-    for (name, target) in link_targets {
-        let mut copies = Vec::new();
-        if let Some(target) = target
-            && files.len() < files_max
-        {
-            // `0` is the character after `/`, so this range includes every path under the target.
-            let below = files
-                .range(target.clone()..format!("{target}0"))
-                .filter(|(path, _)| is_within(path, &target));
-            copies.extend(below.map(|(path, content)| {
-                (format!("{name}{}", &path[target.len()..]), content.clone())
-            }));
-        }
-        if copies.is_empty() {
-            files
-                .entry(name.clone())
-                .or_insert_with(|| Content::Link(links[name].clone()));
-        }
-        files.extend(copies);
     }
+
+    fn omitted(&self, reason: Omission) -> Option<String> {
+        let omitted = self.selected.omitted.iter();
+        let paths: Vec<_> = omitted
+            .filter(|(_, why)| **why == reason)
+            .map(|(path, _)| path)
+            .collect();
+        (!paths.is_empty()).then(|| list_paths(paths))
+    }
+
+    fn why_incomplete(&self) -> Option<String> {
+        let names = self.omitted(Omission::Uploaded)?;
+        Some(format!(
+            "has not stored {names}, which came with its code, because no step of its user named that folder yet. \
+             Run both steps together; or name the sweep without a folder to take only its outputs"
+        ))
+    }
+
+    fn warnings(&self, key: &str) -> InputWarnings {
+        let origin = &self.input.origin;
+        let mut warnings = Vec::new();
+        if !self.selected.replaced.is_empty() {
+            let names = list_paths(&self.selected.replaced);
+            let text = format!(
+                "{key} may be incomplete: after a restart, {origin} began these files anew: {names}. The step gets their last versions. \
+                 If the program appends to a file, add the file to checkpoint.files, or write one file for each part"
+            );
+            warnings.push((format!("{key}.replaced"), text));
+        }
+        if let Some(names) = self.omitted(Omission::NotKept) {
+            let text = format!(
+                "{key} lacks files that {origin} has left in that folder, but has not stored: {names}. If the step needs them, name them in keep"
+            );
+            warnings.push((format!("{key}.omitted"), text));
+        }
+        warnings
+    }
+}
+
+/// Lists paths of the folder without the name of their input.
+fn list_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> String {
+    let names: Vec<String> = paths
+        .into_iter()
+        .filter_map(|path| Some(path.split_once('/')?.1.to_owned()))
+        .collect();
+    list_names(&names)
 }

@@ -5,11 +5,21 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Cluster, Sweep, Trial, TrialState};
+use super::input_request::InputRequest;
+use super::lineage::ResultAttempts;
+use crate::cluster::{Cluster, Outcome, StoredSet, Sweep, Trial, TrialState};
 use crate::id::{Attempt, Digest, SweepId};
 use crate::model::checkpoint::Checkpoint;
 use crate::model::outputs::FileSet;
-use crate::spec::{InputSource, TrialValue, parameters_json};
+use crate::search::{Assignment, Value};
+use crate::spec::{INPUT_TRIAL, INPUTS, InputSource, TrialValue, parameters_json, value_from_json};
+
+/// The folder of an input with the checkpoint, and the file with the parameters.
+pub(super) const CHECKPOINT: &str = "checkpoint";
+pub(super) const PARAMETERS: &str = "parameters.json";
+
+/// The warnings about an input, as topics and texts.
+pub type InputWarnings = Vec<(String, String)>;
 
 /// An entry of `inputs`, as resolved when the step became ready. This struct is stored with
 /// postcard, so its fields must never change.
@@ -54,6 +64,28 @@ impl Input {
             .collect()
     }
 
+    /// The name of the input's trial, and that trial's parameters. Empty for an array.
+    fn values(&self) -> Assignment {
+        let trial = self.origin.split('@').next().unwrap_or_default();
+        if !trial.contains('/') {
+            return Assignment::new();
+        }
+        let json = self
+            .trials
+            .first()
+            .and_then(|trial| trial.parameters.as_deref());
+        let parameters: BTreeMap<String, serde_json::Value> = json
+            .and_then(|json| serde_json::from_str(json).ok())
+            .unwrap_or_default();
+
+        let mut values =
+            Assignment::from([(INPUT_TRIAL.to_owned(), Value::Text(trial.to_owned()))]);
+        for (name, json) in parameters {
+            values.extend(value_from_json(&json).map(|value| (name, value)));
+        }
+        values
+    }
+
     /// Describes the input by its origin and a digest of the content that the origin handed over.
     pub fn describe(&self) -> String {
         let mut content: Vec<u8> = self.digests().iter().flat_map(|digest| digest.0).collect();
@@ -73,6 +105,17 @@ impl Input {
 }
 
 impl Sweep {
+    /// The values of the step's inputs, by placeholder, such as `inputs.winner.lr`.
+    pub fn input_values(&self) -> Assignment {
+        let mut all = Assignment::new();
+        for (input_name, input) in self.inputs() {
+            for (name, value) in input.values() {
+                all.insert(format!("{INPUTS}{input_name}.{name}"), value);
+            }
+        }
+        all
+    }
+
     fn trials_to_hand_over(&self) -> std::ops::Range<u32> {
         match self.best_trial() {
             _ if !self.spec.has_objective() => 0..self.next,
@@ -112,7 +155,7 @@ impl Sweep {
     }
 
     /// A warning about the files of a trial, for the user of a downstream step.
-    fn warning_about(&self, trial: &Trial) -> Option<String> {
+    fn warning_about(&self, trial: &Trial) -> Option<&'static str> {
         let is_mean = self.spec.objective.trial_value() == TrialValue::Mean
             || self.spec.is_mean_over_instances();
         let has_saved_value = self
@@ -138,9 +181,9 @@ impl Sweep {
         } else if self.spec.runs_in_place() && has_keep && self.spec.step.file.is_none() {
             "that trial ran in place, and has stored only those matches of keep that it has changed"
         } else {
-            self.deleted_outputs(trial.number)?
+            return None;
         };
-        Some(warning.to_owned())
+        Some(warning)
     }
 }
 
@@ -160,31 +203,83 @@ impl Cluster {
                 .sweep_named(source.sweep)
                 .and_then(|id| self.sweep(id))
                 .ok_or_else(|| format!("{} was deleted", source.sweep))?;
-            let mut input = Input {
-                origin: sweep.name.clone(),
-                place: source.place(),
-                is_exported: sweep.spec.task.is_some(),
-                trials: Vec::new(),
-            };
-
-            let handed_over_numbers = sweep.trials_to_hand_over();
-            let is_handed_over = |trial: &Trial| {
-                handed_over_numbers.contains(&trial.number)
-                    && (sweep.spec.has_objective() || sweep.is_in_space(trial))
-            };
-            for trial in sweep.trials().iter().filter(|trial| is_handed_over(trial)) {
-                self.add_trial_files(&mut input, source, sweep, trial)?;
-                if let Some(warning) = sweep.warning_about(trial) {
-                    let label = sweep.label_of(trial.number);
-                    let text = format!("{} comes from {label}: {warning}", source.key());
-                    step.diagnostics.add_warning(0, source.key(), text);
-                }
+            let (input, warnings) = self.input_from(sweep, InputRequest::of(&step.spec, source))?;
+            for (topic, text) in warnings {
+                step.diagnostics.add_warning(0, topic, text);
             }
-
             inputs.insert(source.name.to_owned(), input);
         }
 
         Ok(inputs)
+    }
+
+    /// What a completed sweep hands over now.
+    ///
+    /// # Errors
+    /// Says which files are missing, and how to go on.
+    pub fn input_from(
+        &self,
+        sweep: &Sweep,
+        request: InputRequest<'_>,
+    ) -> Result<(Input, InputWarnings), String> {
+        let source = InputSource {
+            name: request.name,
+            sweep: &sweep.name,
+            path: request.path,
+        };
+        let key = source.key();
+        let mut input = Input {
+            origin: sweep.name.clone(),
+            place: source.place(),
+            is_exported: sweep.spec.task.is_some(),
+            trials: Vec::new(),
+        };
+        let mut warnings = Vec::new();
+
+        let handed_over_numbers = sweep.trials_to_hand_over();
+        let is_handed_over = |trial: &Trial| {
+            handed_over_numbers.contains(&trial.number)
+                && (sweep.spec.has_objective() || sweep.is_in_space(trial))
+        };
+        for trial in sweep.trials().iter().filter(|trial| is_handed_over(trial)) {
+            for (index, gap) in sweep.gaps(trial, request).into_iter().enumerate() {
+                let problem = gap.problem;
+                match gap.remedy {
+                    Some(remedy) if self.named.checks_inputs => {
+                        return Err(format!("{key} is incomplete: {problem}; {remedy}"));
+                    }
+                    _ => warnings.push((
+                        format!("{key}.gap-{index}"),
+                        format!("{key} may be incomplete: {problem}"),
+                    )),
+                }
+            }
+
+            self.add_trial_files(&mut input, source, sweep, trial)?;
+            if let Some(warning) = sweep.warning_about(trial) {
+                let label = sweep.label_of(trial.number);
+                warnings.push((key.clone(), format!("{key} comes from {label}: {warning}")));
+            }
+        }
+
+        Ok((input, warnings))
+    }
+
+    /// See [`Command::CheckInputs`](crate::messages::command::Command::CheckInputs).
+    pub fn checks_inputs(&self) -> bool {
+        self.named.checks_inputs
+    }
+
+    pub(in crate::cluster) fn warn_of_inputs(
+        &mut self,
+        id: SweepId,
+        warnings: InputWarnings,
+    ) -> Outcome {
+        let sweep = self.sweep_mut(id)?;
+        for (topic, text) in warnings {
+            sweep.diagnostics.add_warning(0, topic, text);
+        }
+        Ok(vec![])
     }
 
     fn add_trial_files(
@@ -201,7 +296,7 @@ impl Cluster {
         }
 
         let mut prefix = format!("{}/", source.name);
-        if sweep.spec.search.is_some() && !sweep.spec.has_objective() {
+        if sweep.is_array() {
             prefix += &format!("{}/", trial.number);
         } else {
             input.origin = checkpoint.map_or(label.clone(), |checkpoint| {
@@ -250,12 +345,22 @@ impl Cluster {
         Ok(inputs)
     }
 
-    /// The outputs of a trial since the trial last started from scratch. Files that a failed
-    /// attempt left before that start are not part of the result.
+    /// The outputs of the attempts on which a trial's result builds, oldest first.
     fn final_outputs(&self, sweep: &Sweep, trial: &Trial) -> Result<Vec<FileSet>, String> {
         let last_fresh_start = trial.history.iter().rfind(|record| record.from_step == 0);
-        let first =
-            last_fresh_start.map_or(Attempt::NONE, |record| record.attempt.without_member());
+        let mut sets: Vec<&StoredSet> = sweep.outputs(trial.number).iter().collect();
+        let first = if self.named.checks_inputs {
+            let attempts = ResultAttempts::of(sweep, trial);
+            sets.retain(|set| attempts.contains(set.attempt.without_member()));
+            // The files of a lost attempt may arrive after those of the next attempt.
+            sets.sort_by_key(|set| set.attempt.without_member());
+            attempts.first()
+        } else {
+            let first =
+                last_fresh_start.map_or(Attempt::NONE, |record| record.attempt.without_member());
+            sets.retain(|set| !set.is_late && set.attempt.without_member() >= first);
+            first
+        };
         if let Some(note) = sweep.left_on_worker(trial.number, first) {
             return Err(format!(
                 "outputs of {} are not stored: {note}",
@@ -277,11 +382,8 @@ impl Cluster {
             packed: None,
         };
 
-        let delivered = sweep
-            .outputs(trial.number)
-            .iter()
-            .filter(|set| !set.is_late && set.attempt.without_member() >= first);
-        Ok(delivered
+        Ok(sets
+            .into_iter()
             .map(|set| set.files.clone())
             .chain([attached])
             .collect())

@@ -46,6 +46,11 @@ enum Stage {
 }
 
 impl StepState {
+    /// Lets a new step wait, even if the step has no predecessors.
+    pub(super) fn wait(&mut self) {
+        self.stage = Stage::Waiting;
+    }
+
     pub(in crate::cluster) fn digests(&self) -> Vec<Digest> {
         self.inputs.values().flat_map(Input::digests).collect()
     }
@@ -81,6 +86,14 @@ impl Sweep {
             .iter()
             .filter(|(_, ended)| ended.is_none())
             .map(|(id, _)| *id)
+    }
+
+    /// The hand-over job for which the step waits.
+    pub(super) fn hand_over_job(&self) -> Option<SweepId> {
+        match self.named.step.stage {
+            Stage::HandingOver(job) => Some(job),
+            _ => None,
+        }
     }
 
     pub(crate) fn obstacle(&self) -> Option<&str> {
@@ -187,10 +200,35 @@ impl Cluster {
 
     pub(in crate::cluster) fn unlink_step(&mut self, deleted: &Sweep) {
         self.library.blobs.release(&deleted.named.step.digests());
+        self.forget_step(deleted);
         for predecessor in deleted.predecessors() {
             if let Ok(sweep) = self.sweep_mut(predecessor) {
                 sweep.named.step.followers.remove(&deleted.id);
             }
+        }
+    }
+
+    /// Lets a step that waits for the sweep `from` wait for `to` instead. `names` has the names of
+    /// the two sweeps.
+    pub(super) fn redirect_follower(
+        &mut self,
+        follower: SweepId,
+        from: SweepId,
+        to: SweepId,
+        names: &BTreeMap<String, String>,
+    ) {
+        if let Ok(step) = self.sweep_mut(follower) {
+            let mut spec = Spec::clone(&step.spec);
+            spec.step.rename(names);
+            step.set_spec(spec);
+            step.named.step.predecessors.remove(&from);
+            step.named.step.predecessors.insert(to, None);
+        }
+        if let Ok(sweep) = self.sweep_mut(from) {
+            sweep.named.step.followers.remove(&follower);
+        }
+        if let Ok(sweep) = self.sweep_mut(to) {
+            sweep.named.step.followers.insert(follower);
         }
     }
 
@@ -302,14 +340,18 @@ impl Cluster {
         }
     }
 
-    fn is_ready(&self, step: &Sweep) -> bool {
-        let has_succeeded = |id| {
+    pub(super) fn has_completed_predecessors(&self, step: &Sweep) -> bool {
+        step.awaited().all(|id| {
             self.sweep(id)
                 .is_some_and(|sweep| sweep.state == SweepState::Completed)
-        };
+        })
+    }
+
+    fn is_ready(&self, step: &Sweep) -> bool {
         step.awaits_steps()
             && matches!(step.state, SweepState::Running | SweepState::Paused)
-            && step.awaited().all(has_succeeded)
+            && !self.is_held(step.id)
+            && self.has_completed_predecessors(step)
     }
 
     /// Resolves the inputs of a ready step, and starts the step or its hand-over job.

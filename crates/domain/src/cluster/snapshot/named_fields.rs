@@ -22,12 +22,16 @@ use crate::model::settings::{Release, release_needed};
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ClusterFields {
     pub gpu_days: crate::cluster::fleet::gpu_days::GpuDays,
+    pub held_steps: BTreeMap<SweepId, crate::cluster::pipeline::succession::Hold>,
+    /// See [`Command::CheckInputs`](crate::messages::command::Command::CheckInputs).
+    pub checks_inputs: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct SweepFields {
     pub outputs: Outputs,
+    pub lineage: crate::cluster::pipeline::lineage::Lineage,
     /// For each retry that replaced the command: the time of the retry, the previous arguments, and
     /// the groups of those arguments.
     pub earlier_commands: Vec<(crate::id::WallMs, Vec<String>, Vec<std::ops::Range<usize>>)>,
@@ -38,6 +42,7 @@ pub(crate) struct SweepFields {
     pub interruptions: BTreeMap<u32, crate::cluster::attempt::in_place_restart::Interruption>,
     pub observed: crate::cluster::trial::observations::Observed,
     pub step: crate::cluster::pipeline::steps::StepState,
+    pub fingerprint: crate::cluster::pipeline::succession::Fingerprint,
     pub training: crate::cluster::trial::stages::TrainingRecords,
     pub mlflow: Option<crate::model::mlflow::MlflowRecord>,
 }

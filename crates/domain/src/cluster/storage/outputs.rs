@@ -137,9 +137,16 @@ impl Sweep {
             .find_map(|(_, notes)| notes.first())
     }
 
-    /// A note on outputs that were deleted instead of stored.
-    pub(in crate::cluster) fn deleted_outputs(&self, number: u32) -> Option<&String> {
-        self.named.outputs.trials.get(&number)?.deleted.first()
+    /// The notes on outputs that were deleted instead of stored.
+    pub(in crate::cluster) fn deleted_outputs(&self, number: u32) -> &[String] {
+        let outputs = self.named.outputs.trials.get(&number);
+        outputs.map_or(&[], |outputs| &outputs.deleted)
+    }
+
+    /// Whether this member of an attempt has made a delivery.
+    pub(in crate::cluster) fn has_delivery_of(&self, number: u32, member: Attempt) -> bool {
+        let outputs = self.named.outputs.trials.get(&number);
+        outputs.is_some_and(|outputs| outputs.left.contains_key(&member))
     }
 
     /// Whether every member of a trial's last attempt has delivered its outputs.
@@ -236,7 +243,12 @@ impl Sweep {
             .filter(|trial| trial.state.is_terminal())
     }
 
-    fn facts_of(&self, trial: &Trial, writer: &Writer) -> AttemptFacts {
+    fn facts_of(
+        &self,
+        trial: &Trial,
+        writer: &Writer,
+        named_by_steps: Vec<String>,
+    ) -> AttemptFacts {
         let attempt = writer.id.attempt.without_member();
         let record_of = |number: u32| {
             trial
@@ -293,6 +305,7 @@ impl Sweep {
                 .map(|blob| blob.bytes)
                 .fold(0, u64::saturating_add),
             entries_left: ARTIFACTS_MAX.saturating_sub(stored_entries),
+            named_by_steps,
         }
     }
 }
@@ -316,7 +329,11 @@ impl Cluster {
             .trial(id.number)
             .filter(|trial| has_same_name && writer.id.attempt.without_member() <= trial.attempt);
         trial.map_or(WriterStatus::Unknown, |trial| {
-            WriterStatus::Known(sweep.facts_of(&trial, writer))
+            WriterStatus::Known(sweep.facts_of(
+                &trial,
+                writer,
+                self.paths_named_by_steps(sweep, id.number),
+            ))
         })
     }
 

@@ -17,7 +17,12 @@ impl Cluster {
             sweeps: _, // read below
             applied: _,
             fleet: _,
-            named: ClusterFields { gpu_days: _ },
+            named:
+                ClusterFields {
+                    gpu_days: _,
+                    held_steps: _,
+                    checks_inputs: _,
+                },
         } = self;
         let sweeps = self.sweeps().flat_map(sweep_blobs);
         sweeps.chain(library_blobs(library)).collect()
@@ -45,7 +50,7 @@ fn sweep_blobs(sweep: &Sweep) -> Vec<Digest> {
         outranked: _,
         attempt_notes: _,
         owner: _,
-        named: SweepFields { outputs, earlier_commands: _, program_replaced: _, packages: _, interruptions: _, observed: _, step, training: _, mlflow: _ },
+        named: SweepFields { outputs, earlier_commands: _, program_replaced: _, packages: _, lineage: _, interruptions: _, observed: _, step, fingerprint: _, training: _, mlflow: _ },
         id: _, name: _, request: _, spec_text: _, dataset: _, state: _, reason: _, started: _, ended: _, running_since: _, ran_ms: _,
         next: _, sampled: _, exhausted: _, best: _, scheduler: _, counts: _, waiting: _, running: _, requests: _, last_event: _,
         finished_live: _, metrics: _, sources: _, speculative_trials: _, report_times: _, edit_history: _, large_outputs: _,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
 use crate::id::{LogIndex, SweepId, WallMs};
-use crate::messages::command::{Command, SweepAction, TrialAction};
+use crate::messages::command::{Command, StepAction, SweepAction, TrialAction};
 use crate::messages::effect::Effect;
 
 /// Maximum number of entries in the audit log of a sweep. The oldest entries are removed first.
@@ -28,9 +28,14 @@ pub struct AuditEntry {
 pub fn audit_entry_of(command: &Command) -> Option<(Option<SweepId>, String, WallMs)> {
     let text = |text: &str| text.to_owned();
     Some(match command {
-        Command::SubmitSweep { at, .. } | Command::SubmitSteps { at, .. } => {
-            (None, text(SUBMITTED), *at)
-        }
+        Command::SubmitSweep { at, .. }
+        | Command::SubmitSteps { at, .. }
+        | Command::SubmitPipeline { at, .. } => (None, text(SUBMITTED), *at),
+        Command::ControlStep {
+            sweep,
+            action: StepAction::Continue { .. },
+            at,
+        } => (Some(*sweep), text("resumed with its pipeline"), *at),
         Command::ControlSweep { sweep, action, at } => {
             let what = match action {
                 SweepAction::Pause | SweepAction::SetAside => "paused",

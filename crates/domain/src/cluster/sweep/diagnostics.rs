@@ -56,6 +56,16 @@ impl ProgramDiagnostics {
         }
     }
 
+    /// Forgets one warning of a trial, because the warning is outdated.
+    pub(in crate::cluster) fn withdraw_warning(&mut self, number: u32, topic: &str) {
+        self.warnings.retain_mut(|warning| {
+            if warning.topic == topic {
+                warning.trials.retain(|other| *other != number);
+            }
+            warning.topic != topic || !warning.trials.is_empty()
+        });
+    }
+
     /// Forgets the warnings of trials that run again with a corrected program.
     pub(in crate::cluster) fn forget_warnings(&mut self, is_retried: impl Fn(u32) -> bool) {
         self.warnings.retain_mut(|warning| {

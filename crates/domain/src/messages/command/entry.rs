@@ -4,7 +4,7 @@
 //! All formats have the same encoding. A higher format number only keeps older versions from
 //! reading an entry with a [setting](crate::model::settings) that they would ignore.
 
-use super::{Command, SweepAction};
+use super::{Command, StepAction, SweepAction};
 use crate::id::{Attempt, AttemptId, SweepId, TrialId, WallMs, WorkerId};
 use crate::model::settings::{self, Release};
 use crate::spec::Spec;
@@ -66,6 +66,10 @@ fn release_needed(command: &Command) -> Option<Release> {
         | Command::ContinueSweep { spec, .. }
         | Command::StartServer { spec, .. }
         | Command::SetStepRows { spec, .. }
+        | Command::ControlStep {
+            action: StepAction::Steer { spec, .. },
+            ..
+        }
         | Command::ControlSweep {
             action: SweepAction::Retry { spec: Some(spec) },
             ..
@@ -74,6 +78,7 @@ fn release_needed(command: &Command) -> Option<Release> {
             let releases = steps.iter().filter_map(|step| release_of_spec(&step.spec));
             releases.max()
         }
+        Command::SubmitPipeline { .. } => Some(Release::V0_6),
         _ => None,
     }
 }

@@ -1,6 +1,7 @@
 //! A list of files whose contents are concatenated and split into chunks. As a result, many small
 //! files need few blobs, and a file may be larger than a blob.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,47 @@ pub struct FileManifest {
     /// releases stop reading before them.
     #[serde(skip)]
     pub links: Links,
+    /// If there are any details, they are stored after the links.
+    #[serde(skip)]
+    pub details: FileDetails,
+}
+
+/// What the input of a step needs to know about a set of outputs, besides names and bytes. It
+/// describes the set's entries too. This struct is stored with postcard, so its fields must never
+/// change.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct FileDetails {
+    pub executables: BTreeSet<String>,
+    pub empty_folders: BTreeSet<String>,
+    /// The files that are no ordinary outputs.
+    pub kinds: BTreeMap<String, FileKind>,
+    /// Some of the files that the program has left beside its outputs, and that are not stored.
+    pub omitted: BTreeMap<String, Omission>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FileKind {
+    /// The file came with the program's code, and the attempt has not changed it.
+    Uploaded,
+    /// The file belongs to a checkpoint, so a restart does not begin the file anew.
+    Checkpoint,
+    /// The file belongs to a checkpoint, and is only stored because its attempt broke off.
+    Rescued,
+}
+
+/// Why a file is not among the outputs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Omission {
+    /// See [`FileKind::Uploaded`].
+    Uploaded,
+    /// The file does not match `keep`, or is a checkpoint, a cache or credentials.
+    NotKept,
+}
+
+impl FileDetails {
+    pub fn is_empty(&self) -> bool {
+        *self == FileDetails::default()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -38,7 +80,9 @@ impl FileManifest {
     pub fn encode(&self) -> Vec<u8> {
         // Writing plain data to a vector cannot fail.
         let bytes = postcard::to_extend(self, FORMAT.to_le_bytes().to_vec()).unwrap_or_default();
-        if self.links.is_empty() {
+        if !self.details.is_empty() {
+            postcard::to_extend(&(&self.links, &self.details), bytes).unwrap_or_default()
+        } else if self.links.is_empty() {
             bytes
         } else {
             postcard::to_extend(&self.links, bytes).unwrap_or_default()
@@ -47,11 +91,14 @@ impl FileManifest {
 
     /// Returns `None` if the bytes have another format or are not a manifest.
     pub fn decode(bytes: &[u8]) -> Option<FileManifest> {
-        let (mut manifest, rest) =
+        let (mut manifest, mut rest) =
             postcard::take_from_bytes::<FileManifest>(bytes.strip_prefix(&FORMAT.to_le_bytes())?)
                 .ok()?;
         if !rest.is_empty() {
-            manifest.links = postcard::from_bytes(rest).ok()?;
+            (manifest.links, rest) = postcard::take_from_bytes(rest).ok()?;
+        }
+        if !rest.is_empty() {
+            manifest.details = postcard::from_bytes(rest).ok()?;
         }
         Some(manifest)
     }
@@ -84,9 +131,8 @@ mod tests {
             bytes: text.len() as u64,
         };
         let manifest = FileManifest {
-            links: Links::new(),
             chunks: chunks.map(blob).into(),
-            files: Vec::new(),
+            ..FileManifest::default()
         };
         let read = |(digest, range): Span| {
             let chunk = chunks
@@ -112,10 +158,10 @@ mod tests {
             content,
             offset: 5,
         };
-        let manifest = FileManifest {
-            links: Links::new(),
+        let mut manifest = FileManifest {
             chunks: vec![content],
             files: vec![file],
+            ..FileManifest::default()
         };
         let bytes = [
             &[1, 0, 1][..],
@@ -125,6 +171,17 @@ mod tests {
             &[3, 5],
         ]
         .concat();
+        assert_eq!(manifest.encode(), bytes);
+        assert_eq!(FileManifest::decode(&bytes).as_ref(), Some(&manifest));
+
+        manifest.details = FileDetails {
+            executables: ["a".to_owned()].into(),
+            empty_folders: ["b".to_owned()].into(),
+            kinds: [("a".to_owned(), FileKind::Rescued)].into(),
+            omitted: [("c".to_owned(), Omission::NotKept)].into(),
+        };
+        let details = [0, 1, 1, b'a', 1, 1, b'b', 1, 1, b'a', 2, 1, 1, b'c', 1];
+        let bytes = [&bytes[..], &details].concat();
         assert_eq!(manifest.encode(), bytes);
         assert_eq!(FileManifest::decode(&bytes), Some(manifest));
     }

@@ -38,6 +38,8 @@ impl Requester {
         let start = if rest.starts_with('/') {
             sweep.name.clone()
         } else {
+            let kept = sweep.kept_step().and_then(|id| cluster.sweep(id));
+            let sweep = kept.unwrap_or(sweep);
             sweep.label_of(in_sweep(cluster, sweep.id, word)?.number)
         };
         Ok(start + rest)

@@ -185,7 +185,9 @@ pub(in super::super) fn check_placeholders(root: &Node, spec: &Spec, sink: &mut 
     // spaces or the like.
     let unusual = || names.iter().copied().filter(|name| !is_plain_name(name));
     let is_meant = |text: &str| {
-        names.contains(text) || (!text.contains('?') && suggest::nearest(text, unusual()).is_some())
+        names.contains(text)
+            || spec.step.value_named(text).is_some()
+            || (!text.contains('?') && suggest::nearest(text, unusual()).is_some())
     };
     for (argument, (at, path)) in program.command.iter().zip(places(root)) {
         for piece in pieces(argument, is_meant) {
@@ -207,7 +209,8 @@ fn problem(
         Piece::Text(_) | Piece::Parameter(SEED) => None,
         Piece::Parameter(name) | Piece::Python(name) if names.contains(name) => None,
         Piece::Parameter(super::here::TRIAL) if spec.program.iter().any(|program| program.here.is_some()) => None,
-Piece::Parameter(key) if key.starts_with(INPUTS) => spec.step.unknown_input(key),
+        Piece::Parameter(key) if key.starts_with(INPUTS) => spec.step.unknown_placeholder(key),
+        Piece::Python(name) | Piece::Flag { name, .. } if spec.step.value_named(name).is_some() => None,
         Piece::Parameter(EPOCHS) => (!spec.has_planned_length())
             .then(|| "{epochs} needs a number of epochs: set train.epochs".to_owned()),
         Piece::Parameter(RESUME) => argument.contains(char::is_whitespace).then(|| {

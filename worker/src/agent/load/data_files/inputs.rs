@@ -5,23 +5,27 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use bonfire_domain::Digest;
 use bonfire_domain::cluster::input_folder::{Content, InputFolder};
 use bonfire_domain::dataset::{BlobRef, DatasetFile};
 use bonfire_domain::messages::order::{Activity, StartOrder};
 use bonfire_domain::model::checkpoint::{CheckpointManifest, MANIFEST_BYTES_MAX, ORIGIN_FILE};
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::outputs::{Writer, WriterStatus};
 use bonfire_domain::spec::Spec;
+use bonfire_domain::{Digest, TrialId};
 use bonfire_runtime::protocol::frames::LocalProgram;
+use serde::de::DeserializeOwned;
 
 use super::folder::{FILE_OVERHEAD_BYTES, FolderGuard, FolderPlan, PACKS_AT_A_TIME};
 use super::{DataFiles, seal};
 use crate::agent::blobs::archive::restore::unpack;
 use crate::agent::blobs::fetcher::FetchError;
 use crate::agent::load::{Loader, Stage};
+use crate::agent::outputs::request_policy;
 
 /// A byte range of a blob, with the file and the offset to which the range is copied.
 #[derive(Clone)]
@@ -45,11 +49,10 @@ impl Loader {
         }
 
         let trial = &order.id.trial;
-        let listed: Result<InputFolder, String> = self
-            .fetcher
-            .call(|coordinator| async move { coordinator.blobs.post("/v1/inputs", trial).await })
-            .await
-            .map_err(fetch_failure)?;
+        if !spec.input_values().is_empty() {
+            local.input_values = self.ask("/v1/inputs/values", trial).await?;
+        }
+        let listed: Result<InputFolder, String> = self.ask("/v1/inputs?modes", trial).await?;
         let folder = &Arc::new(listed.map_err(|missing| failed(Failure::Unusable, missing))?);
         let blobs: Vec<_> = range_copies(folder)
             .into_keys()
@@ -79,6 +82,36 @@ impl Loader {
             .await?;
         local.inputs_folder = Some(folder_use.path());
         Ok(Some(DataFiles::Folder { _use: folder_use }))
+    }
+
+    /// Tells a step in place which of its files later steps name. The executor needs them to copy
+    /// the outputs, whereas the agent learns of them when it stores the outputs.
+    pub(in crate::agent::load) async fn load_named_paths(
+        &self,
+        order: &StartOrder,
+        spec: &Spec,
+        local: &mut LocalProgram,
+    ) -> Result<(), AttemptEnd> {
+        if !spec.runs_in_place() || spec.step.file.is_none() {
+            return Ok(());
+        }
+        let writer = Writer {
+            id: order.id,
+            trial: Some(order.label.clone()),
+            has_finished: false,
+        };
+        let policy = request_policy(&self.fetcher, &writer, 0).await;
+        if let WriterStatus::Known(facts) = policy.map_err(fetch_failure)?.standing {
+            local.named_by_steps = facts.named_by_steps;
+        }
+        Ok(())
+    }
+
+    async fn ask<T: DeserializeOwned>(&self, path: &str, trial: &TrialId) -> Result<T, AttemptEnd> {
+        self.fetcher
+            .call(|coordinator| async move { coordinator.blobs.post(path, trial).await })
+            .await
+            .map_err(fetch_failure)
     }
 
     async fn write_inputs(
@@ -168,7 +201,7 @@ impl Loader {
 fn range_copies(folder: &InputFolder) -> BTreeMap<BlobRef, Vec<RangeCopy>> {
     let mut copies: BTreeMap<BlobRef, Vec<RangeCopy>> = BTreeMap::new();
     for (file, content) in &folder.0 {
-        let Content::Spans(spans) = content else {
+        let (Content::Spans(spans) | Content::Executable(spans)) = content else {
             continue;
         };
         let mut offset = 0;
@@ -194,6 +227,11 @@ fn create_files(folder: &InputFolder, into: &Path) -> io::Result<()> {
         fs::create_dir_all(path.with_file_name(""))?;
         match content {
             Content::Spans(_) => fs::write(path, "")?,
+            Content::Executable(_) => {
+                fs::write(&path, "")?;
+                fs::set_permissions(path, fs::Permissions::from_mode(0o755))?;
+            }
+            Content::EmptyFolder => fs::create_dir_all(path)?,
             Content::Text(text) => fs::write(path, text)?,
             Content::Checkpoint(_) | Content::Link(_) => {}
         }

@@ -1,6 +1,7 @@
 //! Makes unpacked files read-only, and later detects whether they have changed, without reading
 //! their content. The *seal* is the fingerprint of the files' metadata that is used for this.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -10,6 +11,8 @@ use std::time::SystemTime;
 
 /// The file in a cache entry that holds the [`Seal`]. This file is written last.
 const SEAL_FILE: &str = "seal";
+/// The file in a cache entry that holds the [`Layout`]. Entries of earlier versions have none.
+const LAYOUT_FILE: &str = "layout";
 /// Unpacked files are not synced, so they may be incomplete after a reboot. Therefore a seal
 /// includes the boot id, and a reboot makes the seal invalid.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -24,6 +27,14 @@ struct Seal {
     newest: (i64, i64),
 }
 
+/// What was unpacked besides the content of files. The paths are relative to the cache entry,
+/// because the folder of the worker may be moved.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Layout {
+    executables: BTreeSet<Vec<u8>>,
+    empty_folders: BTreeSet<Vec<u8>>,
+}
+
 /// The folder that programs get.
 pub(super) fn files_in(entry: &Path) -> PathBuf {
     entry.join("data")
@@ -31,78 +42,103 @@ pub(super) fn files_in(entry: &Path) -> PathBuf {
 
 /// Must be called when all files are unpacked.
 pub(super) fn seal(entry: &Path) -> io::Result<()> {
-    let seal = walk(entry, None)?;
-    fs::write(
-        entry.join(SEAL_FILE),
-        postcard::to_stdvec(&seal).map_err(io::Error::other)?,
-    )
+    let walk = Walk::over(entry, None, Layout::default())?;
+    let layout = postcard::to_stdvec(&walk.layout).map_err(io::Error::other)?;
+    let seal = postcard::to_stdvec(&walk.seal).map_err(io::Error::other)?;
+    fs::write(entry.join(LAYOUT_FILE), layout)?;
+    fs::write(entry.join(SEAL_FILE), seal)
 }
 
 /// Whether the files are as they were unpacked. Files that a program has added are deleted. Marks
 /// the entry as used.
 pub(super) fn is_intact(entry: &Path) -> bool {
-    let bytes = fs::read(entry.join(SEAL_FILE)).unwrap_or_default();
-    let Ok(seal) = postcard::from_bytes::<Seal>(&bytes) else {
+    let read = |name: &str| fs::read(entry.join(name)).unwrap_or_default();
+    let Ok(seal) = postcard::from_bytes::<Seal>(&read(SEAL_FILE)) else {
         return false;
     };
+    let layout = postcard::from_bytes(&read(LAYOUT_FILE)).unwrap_or_default();
     // The modification time only affects the eviction order, so an error does not matter.
     let _ = File::open(entry).and_then(|folder| folder.set_modified(SystemTime::now()));
-    walk(entry, Some(seal.newest)).is_ok_and(|actual| actual == seal)
+    Walk::over(entry, Some(seal.newest), layout).is_ok_and(|walk| walk.seal == seal)
 }
 
 /// Computes the seal, and makes all files and folders read-only.
-///
-/// - `newest`: files and links that were modified after this time are deleted. Empty folders and
-///   special files are always deleted.
-fn walk(entry: &Path, newest: Option<(i64, i64)>) -> io::Result<Seal> {
-    let mut seal = Seal {
-        boot: fs::read_to_string(BOOT_ID).unwrap_or_default(),
-        ..Seal::default()
-    };
-    // Paths are relative in the hash, because the folder of the worker may be moved.
-    add_folder(&files_in(entry), entry.as_os_str().len(), newest, &mut seal)?;
-    Ok(seal)
+struct Walk {
+    /// The length of the entry's path.
+    prefix_len: usize,
+    /// `None` in the first walk, which records the layout. Later walks restore the layout, and
+    /// delete the files and links that were modified after this time.
+    newest: Option<(i64, i64)>,
+    layout: Layout,
+    seal: Seal,
 }
 
-/// Adds the files below `folder` to `seal`. Returns whether the folder has any file.
-fn add_folder(
-    folder: &Path,
-    prefix_len: usize,
-    newest: Option<(i64, i64)>,
-    seal: &mut Seal,
-) -> io::Result<bool> {
-    let mut has_files = false;
-    for item in fs::read_dir(folder)? {
-        let item = item?;
-        let path = item.path();
-        let metadata = item.metadata()?;
-        let time = (metadata.mtime(), metadata.mtime_nsec());
-        if metadata.is_dir() {
-            if add_folder(&path, prefix_len, newest, seal)? {
-                has_files = true;
-            } else {
-                fs::remove_dir(&path)?;
-            }
-        } else if (metadata.is_file() || metadata.is_symlink())
-            && newest.is_none_or(|newest| time <= newest)
-        {
-            let mut hash = blake3::Hasher::new();
-            hash.update(&path.as_os_str().as_bytes()[prefix_len..]);
-            hash.update(bytemuck::bytes_of(&[metadata.len() as i64, time.0, time.1]));
-            let hash = hash.finalize();
-            seal.sum = seal
-                .sum
-                .wrapping_add(u128::from_le_bytes(hash.as_bytes().as_chunks().0[0]));
-            seal.newest = seal.newest.max(time);
-            set_mode(&path, &metadata, 0o444);
-            has_files = true;
-        } else {
-            fs::remove_file(&path)?;
-        }
+impl Walk {
+    fn over(entry: &Path, newest: Option<(i64, i64)>, layout: Layout) -> io::Result<Walk> {
+        let mut walk = Walk {
+            prefix_len: entry.as_os_str().len(),
+            newest,
+            layout,
+            seal: Seal {
+                boot: fs::read_to_string(BOOT_ID).unwrap_or_default(),
+                ..Seal::default()
+            },
+        };
+        walk.add_folder(&files_in(entry))?;
+        Ok(walk)
     }
 
-    set_mode(folder, &fs::metadata(folder)?, 0o555);
-    Ok(has_files)
+    /// Adds the entries below `folder` to the seal. Returns whether the folder has any.
+    fn add_folder(&mut self, folder: &Path) -> io::Result<bool> {
+        let mut has_entries = false;
+        for item in fs::read_dir(folder)? {
+            let item = item?;
+            has_entries |= self.add_entry(&item.path(), &item.metadata()?)?;
+        }
+        set_mode(folder, &fs::metadata(folder)?, 0o555);
+        Ok(has_entries)
+    }
+
+    /// Returns false if the entry was not unpacked, and is deleted now.
+    fn add_entry(&mut self, path: &Path, metadata: &Metadata) -> io::Result<bool> {
+        let name = &path.as_os_str().as_bytes()[self.prefix_len..];
+        let is_first = self.newest.is_none();
+        if metadata.is_dir() {
+            if self.add_folder(path)? {
+                return Ok(true);
+            }
+            if is_first {
+                self.layout.empty_folders.insert(name.to_vec());
+            } else if !self.layout.empty_folders.contains(name) {
+                return fs::remove_dir(path).map(|()| false);
+            }
+            self.add_to_sum(name, [0; 3]);
+            return Ok(true);
+        }
+
+        let time = (metadata.mtime(), metadata.mtime_nsec());
+        let is_special = !metadata.is_file() && !metadata.is_symlink();
+        if is_special || self.newest.is_some_and(|newest| time > newest) {
+            return fs::remove_file(path).map(|()| false);
+        }
+        self.add_to_sum(name, [metadata.len() as i64, time.0, time.1]);
+        self.seal.newest = self.seal.newest.max(time);
+
+        if is_first && metadata.is_file() && metadata.mode() & 0o100 != 0 {
+            self.layout.executables.insert(name.to_vec());
+        }
+        let is_executable = self.layout.executables.contains(name);
+        set_mode(path, metadata, if is_executable { 0o555 } else { 0o444 });
+        Ok(true)
+    }
+
+    fn add_to_sum(&mut self, name: &[u8], size_and_time: [i64; 3]) {
+        let mut hash = blake3::Hasher::new();
+        hash.update(name);
+        hash.update(bytemuck::bytes_of(&size_and_time));
+        let hash = u128::from_le_bytes(hash.finalize().as_bytes().as_chunks().0[0]);
+        self.seal.sum = self.seal.sum.wrapping_add(hash);
+    }
 }
 
 fn set_mode(path: &Path, metadata: &Metadata, mode: u32) {

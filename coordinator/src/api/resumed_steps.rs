@@ -1,0 +1,216 @@
+//! Carries out the plan of `--resume`: continues, cancels and submits the steps of a pipeline.
+//!
+//! All commands are admitted, and tried on a copy of the state. Then they become one entry of the
+//! log. So a request that is refused changes nothing.
+
+use bonfire_domain::admission::Stage;
+use bonfire_domain::admission::change::{ChangeStep, plan, try_command};
+use bonfire_domain::cluster::{Sweep, SweepState};
+use bonfire_domain::messages::command::{Command, StepAction, StepOrigin, SweepAction};
+use bonfire_domain::messages::effect::Refusal;
+use bonfire_domain::model::step_settings::steered;
+use bonfire_domain::spec::{STEPS_MAX, Spec};
+use bonfire_domain::{Cluster, Digest, SweepId};
+use bonfire_proto::bodies::{ContinuedStep, ResumeBody};
+use bonfire_proto::wire::Submit;
+
+use super::commands::{
+    CommandError, NAME_ATTEMPTS_MAX, SUFFIX_CHARS, check_completed, random_suffix,
+};
+use super::context::Context;
+use super::owners::{check_limits, find_sweep, limit_time};
+use super::personal_sweeps::{check_files_are_free, check_owner};
+use super::steps::{self, with_step_name};
+use crate::app::AppError;
+use crate::controllers::admission::admit;
+
+/// Returns the names of the new sweeps.
+pub(crate) async fn apply(
+    context: &Context,
+    body: ResumeBody,
+) -> Result<Vec<String>, CommandError> {
+    if body.steps.len() + body.continued.len() > STEPS_MAX {
+        return Err(CommandError::InvalidRequest(format!(
+            "a pipeline may have at most {STEPS_MAX} steps"
+        )));
+    }
+
+    let mut requests = Vec::new();
+    let mut origins = Vec::new();
+    let mut ended_first = Vec::new();
+    for step in body.steps {
+        let request = Submit {
+            request_id: step.request,
+            name: step.name,
+            spec: step.spec,
+            dataset: step.dataset,
+            fixed_name: false,
+            origin: step.origin,
+        };
+        check_completed(context, &request)
+            .await
+            .map_err(|error| with_step_name(&request.name, error))?;
+        requests.push(request);
+        origins.push(StepOrigin {
+            submitted: step.submitted,
+            replaced: own_sweeps(context, &step.replaced).await?,
+            candidates: own_sweeps(context, &step.candidates).await?,
+        });
+        ended_first.push([step.replaced, step.candidates].concat());
+    }
+
+    // The client has sent the request again.
+    if !requests.is_empty()
+        && let Some(names) = steps::created(context, &requests).await?
+    {
+        return Ok(names);
+    }
+
+    let cancelled = own_sweeps(context, &body.cancelled).await?;
+    let mut rehearsal = Rehearsal {
+        cluster: context.app.snapshot().await?,
+        commands: Vec::new(),
+    };
+    rehearsal.check_still(&body.not_started, |sweep| {
+        sweep.last_start_in_place().is_none()
+    })?;
+    rehearsal.check_still(&body.without_inputs, |sweep| !sweep.has_taken_inputs())?;
+    for step in body.continued {
+        let name = step.sweep.clone();
+        let continued = rehearsal.continue_step(context, step, &body.cancelled);
+        continued.await.map_err(|error| match error {
+            CommandError::EditRefused(_) | CommandError::InvalidRequest(_) => {
+                CommandError::InvalidRequest(format!("step {name}: {error}"))
+            }
+            error => with_step_name(&name, error),
+        })?;
+    }
+
+    for suffix_chars in SUFFIX_CHARS.. {
+        let suffix = random_suffix(suffix_chars)?;
+        let new = steps::new_steps(context, &requests, &ended_first, &suffix).await?;
+        let command = Command::SubmitPipeline {
+            steps: new.into_iter().zip(origins.clone()).collect(),
+            cancelled: cancelled.clone(),
+            at: context.clock.wall(),
+        };
+        match rehearsal.add(command) {
+            Ok(()) => break,
+            Err(Refusal::NameTaken { .. }) if suffix_chars < NAME_ATTEMPTS_MAX => {}
+            Err(refusal) => return Err(AppError::Refused(refusal).into()),
+        }
+    }
+
+    context.app.propose_all(rehearsal.commands).await?;
+    let names = steps::created(context, &requests).await?;
+    Ok(names.ok_or(AppError::Refused(Refusal::NoSuchSweep))?)
+}
+
+async fn own_sweeps(context: &Context, names: &[String]) -> Result<Vec<SweepId>, CommandError> {
+    let mut ids = Vec::new();
+    for name in names {
+        let id = find_sweep(context, name.clone()).await?;
+        check_owner(context, id, "resume its pipeline").await?;
+        ids.push(id);
+    }
+    Ok(ids)
+}
+
+/// A copy of the state, and the commands that the copy has accepted.
+struct Rehearsal {
+    cluster: Cluster,
+    commands: Vec<Command>,
+}
+
+impl Rehearsal {
+    fn add(&mut self, command: Command) -> Result<(), Refusal> {
+        try_command(&mut self.cluster, command.clone())?;
+        self.commands.push(command);
+        Ok(())
+    }
+
+    /// Refuses if one of these sweeps no longer waits as the client has seen it.
+    fn check_still(&self, names: &[String], waits: fn(&Sweep) -> bool) -> Result<(), CommandError> {
+        let cluster = &self.cluster;
+        let mut sweeps = names
+            .iter()
+            .filter_map(|name| cluster.sweep(cluster.sweep_named(name)?));
+        match sweeps.find(|sweep| !waits(sweep)) {
+            Some(sweep) => Err(CommandError::InvalidRequest(format!(
+                "{} has started since the plan was made, so nothing was changed: run the command again",
+                sweep.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    async fn continue_step(
+        &mut self,
+        context: &Context,
+        step: ContinuedStep,
+        cancelled: &[String],
+    ) -> Result<(), CommandError> {
+        let id = find_sweep(context, step.sweep).await?;
+        check_owner(context, id, "resume its pipeline").await?;
+        let no_sweep = || AppError::Refused(Refusal::NoSuchSweep);
+        let stored = self.cluster.sweep(id).ok_or_else(no_sweep)?.clone();
+        if let Some(program) = &stored.spec.program
+            && stored.state.is_terminal()
+        {
+            check_files_are_free(context, program, Some(id), cancelled.to_vec()).await?;
+        }
+
+        let at = context.clock.wall();
+        let control = |action| Command::ControlStep {
+            sweep: id,
+            action,
+            at,
+        };
+        let file = Spec::from_canonical(&step.spec)
+            .map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
+        let mut spec = steered(&stored.spec, &file, &step.steering);
+        if spec.limits.time != stored.spec.limits.time {
+            limit_time(context, &mut spec)?;
+        }
+        if spec != *stored.spec {
+            let before = Digest::of(stored.spec_text.as_bytes());
+            let spec = spec.canonical();
+            self.add(control(StepAction::Steer { before, spec }))
+                .map_err(CommandError::EditRefused)?;
+        }
+
+        let limits = step.limits;
+        let extension = ChangeStep::Sweep(SweepAction::Extend { limits });
+        let changes = [
+            (!limits.is_empty()).then_some(extension),
+            (!step.edits.is_empty()).then_some(ChangeStep::Edit(step.edits)),
+        ];
+        for change in changes.into_iter().flatten() {
+            if let Some(command) = plan(self.cluster.excerpt(id), id, &[change], at)?.command {
+                self.add(command).map_err(CommandError::EditRefused)?;
+            }
+        }
+
+        let submitted = step.submitted;
+        self.add(control(StepAction::Continue { submitted }))
+            .map_err(CommandError::EditRefused)?;
+
+        let spec = Spec::clone(&self.cluster.sweep(id).ok_or_else(no_sweep)?.spec);
+        // Nothing new will run. The step may also have completed since the plan was made.
+        if spec == *stored.spec
+            && matches!(stored.state, SweepState::Running | SweepState::Completed)
+        {
+            return Ok(());
+        }
+
+        // An operator may have given the step a priority that its owner could not ask for.
+        let mut asked = spec.clone();
+        if spec.resources.priority == stored.spec.resources.priority {
+            asked.resources.priority = spec.resources.priority.min(file.resources.priority);
+        }
+        check_limits(context, &asked).await?;
+        let stage = Stage::Changed(stored.spec);
+        let admitted = admit(&context.app, &context.pools, spec, stage, stored.dataset).await?;
+        admitted.map(drop).map_err(CommandError::Problems)
+    }
+}

@@ -1,0 +1,254 @@
+//! The plan of `--resume`: which steps of a pipeline stay, which continue, and which run again.
+//!
+//! The plan does no I/O. Its caller has compared each earlier sweep of a step with the step's own
+//! spec, code and data. The plan adds what follows from the predecessors.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A step of the file.
+#[derive(Clone, Debug, Default)]
+pub struct Step {
+    pub name: String,
+    pub predecessors: Vec<Edge>,
+    /// Whether `--rerun` names the step.
+    pub is_forced: bool,
+    /// Whether the step is a program in a copy, so that what it hands over is all that it makes.
+    pub runs_in_copy: bool,
+    /// The earlier sweeps of the step, newest first.
+    pub runs: Vec<Run>,
+}
+
+/// An entry of `after` or `inputs`.
+#[derive(Clone, Debug, Default)]
+pub struct Edge {
+    /// `after`, or `inputs.NAME`.
+    pub key: String,
+    /// A step of the file, or else a sweep.
+    pub from: String,
+    /// For an input, its name.
+    pub input: Option<String>,
+    /// Whether the step gets nothing from the predecessor but the bytes of this input.
+    pub is_only_bytes: bool,
+}
+
+/// An earlier sweep of a step.
+#[derive(Clone, Debug, Default)]
+pub struct Run {
+    pub sweep: String,
+    /// Why the sweep cannot be the step, whatever its predecessors are.
+    pub difference: Option<String>,
+    pub is_completed: bool,
+    /// Whether the file asks for more trials or epochs, or for other ranges.
+    pub gets_work: bool,
+    /// Whether a program of the sweep has ever started.
+    pub has_started: bool,
+    /// Whether the sweep has taken the results of its predecessors.
+    pub has_inputs: bool,
+    /// Pairs of a key and a sweep whose present results this sweep has taken, or waits for.
+    pub predecessors: BTreeSet<(String, String)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// This sweep has completed, and gets no further work.
+    Stays(String),
+    Continues(String),
+    /// The step gets a new sweep, which does not run if one of the `candidates` had the same
+    /// inputs. That is only known when the predecessors have completed.
+    RunsIfInputsDiffer {
+        candidates: Vec<String>,
+        why: String,
+    },
+    Runs {
+        why: String,
+    },
+}
+
+impl Decision {
+    /// The earlier sweeps that the step has, or may turn out to have.
+    pub fn sweeps(&self) -> &[String] {
+        match self {
+            Decision::Stays(sweep) | Decision::Continues(sweep) => std::slice::from_ref(sweep),
+            Decision::RunsIfInputsDiffer { candidates, .. } => candidates,
+            Decision::Runs { .. } => &[],
+        }
+    }
+
+    pub fn needs_new_sweep(&self) -> bool {
+        !matches!(self, Decision::Stays(_) | Decision::Continues(_))
+    }
+}
+
+/// The decisions by the names of their steps.
+pub type Plan = BTreeMap<String, Decision>;
+
+/// - `steps`: each after its predecessors.
+pub fn plan(steps: &[Step]) -> Plan {
+    let mut planner = Planner {
+        steps,
+        plan: Plan::new(),
+    };
+    for step in steps {
+        let decision = planner.decide(step);
+        planner.plan.insert(step.name.clone(), decision);
+    }
+    planner.plan
+}
+
+/// Results of an earlier sweep that a step will or may have to take.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Need {
+    pub sweep: String,
+    pub follower: String,
+    pub input: String,
+}
+
+/// If such results are gone, the caller gives their sweep a [`Run::difference`], and plans again.
+pub fn needs(steps: &[Step], plan: &Plan) -> Vec<Need> {
+    let planner = Planner {
+        steps,
+        plan: plan.clone(),
+    };
+    let mut needs = Vec::new();
+    for step in steps {
+        for edge in &step.predecessors {
+            let Some((input, source)) = edge.input.as_ref().zip(plan.get(&edge.from)) else {
+                continue;
+            };
+            let sweeps = source.sweeps().iter();
+            let needed = sweeps
+                .filter(|sweep| planner.is_finished(sweep) && planner.may_take(step, edge, sweep));
+            needs.extend(needed.map(|sweep| Need {
+                sweep: sweep.clone(),
+                follower: step.name.clone(),
+                input: input.clone(),
+            }));
+        }
+    }
+    needs
+}
+
+struct Planner<'a> {
+    steps: &'a [Step],
+    plan: Plan,
+}
+
+impl Planner<'_> {
+    fn decide(&self, step: &Step) -> Decision {
+        if step.is_forced {
+            let why = "--rerun names it".to_owned();
+            return Decision::Runs { why };
+        }
+
+        let equal = || step.runs.iter().filter(|run| run.difference.is_none());
+        let is_current = |run: &&Run| step.predecessors.iter().all(|edge| self.has(run, edge));
+        if let Some(run) = equal().filter(is_current).min_by_key(|run| run.gets_work) {
+            return if run.is_completed && !run.gets_work {
+                Decision::Stays(run.sweep.clone())
+            } else {
+                Decision::Continues(run.sweep.clone())
+            };
+        }
+
+        let may_be_current = |run: &&Run| {
+            let mut edges = step.predecessors.iter();
+            run.has_started && !run.gets_work && edges.all(|edge| self.may_have(run, edge))
+        };
+        let candidates: Vec<&Run> = equal().filter(may_be_current).collect();
+        if let Some(newest) = candidates.first() {
+            return Decision::RunsIfInputsDiffer {
+                why: self.why_outdated(step, newest, |edge| !self.has(newest, edge)),
+                candidates: candidates.iter().map(|run| run.sweep.clone()).collect(),
+            };
+        }
+
+        let why = match (equal().next(), step.runs.first()) {
+            (Some(run), _) if run.has_started && !run.gets_work => {
+                self.why_outdated(step, run, |edge| !self.may_have(run, edge))
+            }
+            (Some(run), _) => self.why_outdated(step, run, |edge| !self.has(run, edge)),
+            (None, Some(newest)) => newest.difference.clone().unwrap_or_default(),
+            (None, None) => "it has not run before".to_owned(),
+        };
+        Decision::Runs { why }
+    }
+
+    /// Whether a run has, or will get, the results that the predecessor of `edge` ends up with.
+    fn has(&self, run: &Run, edge: &Edge) -> bool {
+        match self.plan.get(&edge.from) {
+            None => follows(run, edge, &edge.from),
+            Some(Decision::Stays(sweep)) => follows(run, edge, sweep),
+            Some(Decision::Continues(sweep)) => !run.has_inputs && follows(run, edge, sweep),
+            Some(Decision::RunsIfInputsDiffer { .. } | Decision::Runs { .. }) => false,
+        }
+    }
+
+    /// Like [`Planner::has`], if that may still turn out when the predecessor has completed.
+    fn may_have(&self, run: &Run, edge: &Edge) -> bool {
+        let predecessor = self.steps.iter().find(|step| step.name == edge.from);
+        let may_be_equal = edge.is_only_bytes && predecessor.is_none_or(|step| step.runs_in_copy);
+        let may_be_kept = match self.plan.get(&edge.from) {
+            Some(Decision::RunsIfInputsDiffer { candidates, .. }) => {
+                candidates.iter().any(|sweep| follows(run, edge, sweep))
+            }
+            _ => false,
+        };
+        self.has(run, edge) || may_be_equal || may_be_kept
+    }
+
+    /// Names the first predecessor that `is_cause`.
+    fn why_outdated(&self, step: &Step, run: &Run, is_cause: impl Fn(&Edge) -> bool) -> String {
+        let Some(edge) = step.predecessors.iter().find(|edge| is_cause(edge)) else {
+            return String::new();
+        };
+        let Edge { key, from, .. } = edge;
+        match self.plan.get(from) {
+            Some(Decision::Runs { .. }) => format!("{from} in {key} runs anew"),
+            Some(Decision::RunsIfInputsDiffer { .. }) => format!("{from} in {key} may run anew"),
+            Some(Decision::Continues(_)) => format!("{from} in {key} continues"),
+            Some(Decision::Stays(_)) | None => {
+                format!("{} came after another run of {from} in {key}", run.sweep)
+            }
+        }
+    }
+
+    fn run(&self, sweep: &str) -> Option<&Run> {
+        let mut runs = self.steps.iter().flat_map(|step| &step.runs);
+        runs.find(|run| run.sweep == sweep)
+    }
+
+    fn is_finished(&self, sweep: &str) -> bool {
+        self.run(sweep)
+            .is_some_and(|run| run.is_completed && !run.gets_work)
+    }
+
+    /// Whether `step` may have to take the input `edge` from `sweep`.
+    fn may_take(&self, step: &Step, edge: &Edge, sweep: &str) -> bool {
+        match &self.plan[&step.name] {
+            Decision::Stays(_) => false,
+            Decision::Continues(own) => self.run(own).is_some_and(|run| !run.has_inputs),
+            Decision::Runs { .. } => true,
+            // A candidate that has had these results stays, unless another predecessor differs.
+            Decision::RunsIfInputsDiffer { candidates, .. } => {
+                let stays = |run: &Run| {
+                    step.predecessors.iter().all(|other| {
+                        if other.from == edge.from {
+                            follows(run, other, sweep)
+                        } else {
+                            self.has(run, other)
+                        }
+                    })
+                };
+                !candidates.iter().filter_map(|own| self.run(own)).any(stays)
+            }
+        }
+    }
+}
+
+fn follows(run: &Run, edge: &Edge, sweep: &str) -> bool {
+    run.predecessors
+        .contains(&(edge.key.clone(), sweep.to_owned()))
+}
+
+#[cfg(test)]
+mod tests;

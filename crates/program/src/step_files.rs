@@ -1,0 +1,132 @@
+//! Reports the files that a step of a pipeline names, at the start and at the end of its program.
+//! `--resume` compares those files with what it finds later.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use bonfire_domain::model::arguments::{InputPlaceholders, command_of};
+use bonfire_domain::model::step_files::{FileReport, LISTED_MAX, OutputsInPlace};
+use bonfire_domain::spec::{Program, Spec};
+use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::protocol::frames::ExecutorMessage;
+use bonfire_store::listing::{list, listed_paths, named_paths, paths_in_env};
+
+use crate::here::keep_matches;
+
+/// The most files of one folder that the command names. Each trial of a search lists them twice.
+const FOLDER_FILES_MAX: usize = 250;
+/// The most matches of `keep` that a trial of a search or an array reports.
+const OUTPUTS_OF_TASK_MAX: usize = 100;
+
+pub(super) struct StepFiles {
+    named: BTreeSet<String>,
+    listed: BTreeSet<String>,
+    /// The roots that existed at the start.
+    found: BTreeSet<String>,
+    outputs_max: usize,
+}
+
+impl StepFiles {
+    /// Reports the start. `None` if there is nothing to report: the program is no step, the paths
+    /// are those of a container, or another member reports.
+    pub fn start(trial: &Trial<'_>, program: &Program, sweep: &Spec) -> Option<StepFiles> {
+        if sweep.step.file.is_none() || program.image.is_some() || !trial.is_reporter() {
+            return None;
+        }
+
+        // Without their folders, the inputs and the restored checkpoint name no files.
+        let inputs = InputPlaceholders::unfilled(sweep);
+        let command = command_of(program, sweep, &trial.begin.order.parameters, None, &inputs);
+        let mut named = named_paths(program, &command);
+        // A folder in a variable is often a cache that other programs change, too.
+        named.extend(
+            paths_in_env(program)
+                .into_iter()
+                .filter(|path| Path::new(path).is_file()),
+        );
+
+        let mut files = StepFiles {
+            named,
+            listed: listed_paths(program),
+            found: BTreeSet::new(),
+            outputs_max: if sweep.search.is_some() {
+                OUTPUTS_OF_TASK_MAX
+            } else {
+                LISTED_MAX
+            },
+        };
+        let _reading = trial.outbox.storing();
+        let report = files.report();
+        files.found = report.roots.keys().cloned().collect();
+        send(trial, report);
+        Some(files)
+    }
+
+    pub fn end(&self, trial: &Trial<'_>, program: &Program) {
+        let matches = |patterns: &[String]| -> Vec<String> {
+            let Some(here) = &program.here else {
+                return Vec::new();
+            };
+            if patterns.is_empty() {
+                return Vec::new();
+            }
+
+            let folder = Path::new(&here.folder);
+            let names = keep_matches(folder, patterns)
+                .unwrap_or_default()
+                .into_keys();
+            names
+                .filter_map(|name| folder.join(name).into_os_string().into_string().ok())
+                .collect()
+        };
+        let mut kept = matches(program.keep.as_deref().unwrap_or_default());
+        let mut checkpoints = matches(&program.checkpoint_files);
+        let is_partial = kept.len() > self.outputs_max;
+        kept.truncate(self.outputs_max);
+        checkpoints.drain(..checkpoints.len().saturating_sub(self.outputs_max));
+
+        let outputs = Some(OutputsInPlace {
+            kept,
+            is_partial,
+            checkpoints,
+        });
+        send(
+            trial,
+            FileReport {
+                outputs,
+                ..self.report()
+            },
+        );
+    }
+
+    fn report(&self) -> FileReport {
+        let mut report = FileReport::default();
+        let mut room = LISTED_MAX;
+        for root in self
+            .listed
+            .iter()
+            .chain(self.named.difference(&self.listed))
+        {
+            let is_listed = self.listed.contains(root);
+            let files_max = if is_listed {
+                room
+            } else {
+                room.min(FOLDER_FILES_MAX)
+            };
+            // A single file is always listed.
+            let listing = list(root, is_listed, files_max.max(1));
+            let deleted = || self.found.contains(root).then(Default::default);
+            if let Some(listing) = listing.or_else(deleted) {
+                room = room.saturating_sub(listing.files.len());
+                report.roots.insert(root.clone(), listing);
+                report.listed.extend(is_listed.then(|| root.clone()));
+            }
+        }
+        report
+    }
+}
+
+fn send(trial: &Trial<'_>, report: FileReport) {
+    let message = ExecutorMessage::ListedFiles(Box::new(report));
+    trial.outbox.send(&message);
+}
