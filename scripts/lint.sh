@@ -18,6 +18,7 @@ ruff tests bench/peers python examples/{fsdp,large-dataset,notebook,pipeline,pyt
 ruff --config tests/pyproject.toml crates/engine/tests/autocast examples/spark bench/{burn_exchange,burn_trials,gpu_calls,hook,latency,mlflow_sending,pretrained,store,workers}.py package "${for_programs[@]}"
 scripts/python.sh -m mypy --strict python/bonfire package "${for_programs[@]}"
 scripts/python.sh -m mypy --strict --ignore-missing-imports examples/fsdp examples/pipeline
+MYPYPATH=python scripts/python.sh -m mypy --strict --ignore-missing-imports examples/wandb
 scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/peers
 MYPYPATH=tests scripts/python.sh -m mypy --strict bench/gpu_calls.py
 MYPYPATH=tests scripts/python.sh -m mypy --strict bench/{burn_exchange,burn_trials,hook,latency,mlflow_sending,store,workers}.py

@@ -338,7 +338,7 @@ pub struct ResumeBody {
     pub steps: Vec<StepBody>,
     pub continued: Vec<ContinuedStep>,
     pub cancelled: Vec<String>,
-    /// The plan only holds if these sweeps have still not started in place,
+    /// The plan only holds if these sweeps have still not started,
     pub not_started: Vec<String>,
     /// and if these sweeps have still not taken their inputs.
     pub without_inputs: Vec<String>,

@@ -10,7 +10,7 @@ use bonfire_client::sweep::own;
 use bonfire_client::sweep::pipeline::{self, as_step, find_predecessors};
 use bonfire_client::sweep::plan::Decision;
 use bonfire_client::sweep::spec_file::SpecFile;
-use bonfire_client::{Error, ErrorKind, documents, text};
+use bonfire_client::{Conflict, Error, ErrorKind, documents, text};
 use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::view::{RelatedSweep, StepDocument, SweepDocument, SweepRow, SweepStatus};
 use serde_json::json;
@@ -60,14 +60,7 @@ pub(super) async fn run_in(
     args: &Run,
     mut files: Vec<SpecFile>,
 ) -> Outcome {
-    let plan = make_plan(front, &args.plan, &mut files).await?;
-    for file in &files {
-        if let Decision::Continues(sweep) = plan.decision(file) {
-            front.use_pools_of(sweep).await?;
-        }
-    }
-    front.start_workers(None).await?;
-    let mut names = create(front, &args.plan, &mut files, &plan).await?;
+    let (plan, mut names) = plan_and_create(front, &args.plan, &mut files, true).await?;
     front.kept.extend_from_slice(&names);
 
     let stays = |file: &SpecFile| matches!(plan.decision(file), Decision::Stays(_));
@@ -122,8 +115,7 @@ pub(super) async fn submit_in(
     args: &PlanArgs,
     mut files: Vec<SpecFile>,
 ) -> Outcome {
-    let plan = make_plan(front, args, &mut files).await?;
-    let names = create(front, args, &mut files, &plan).await?;
+    let (_, names) = plan_and_create(front, args, &mut files, false).await?;
     if front.needs_workers().await? {
         hint(&format!(
             "no workers are running yet; start some with: bonfire up{}",
@@ -134,6 +126,39 @@ pub(super) async fn submit_in(
         &json!({ "steps": read_steps(front, &names).await? }),
         || names.join("\n"),
     )
+}
+
+/// Makes a plan and carries it out. Returns the plan, and the sweeps of all steps.
+///
+/// A pipeline that runs may start a step in between. The plan is then made again, at most once for
+/// each step.
+async fn plan_and_create(
+    front: &mut Foreground,
+    args: &PlanArgs,
+    files: &mut Vec<SpecFile>,
+    starts_workers: bool,
+) -> Result<(Resumption, Vec<String>), Error> {
+    let written = files.clone();
+    let mut retries_left = files.len();
+    loop {
+        let plan = make_plan(front, args, files).await?;
+        if starts_workers {
+            for file in files.iter() {
+                if let Decision::Continues(sweep) = plan.decision(file) {
+                    front.use_pools_of(sweep).await?;
+                }
+            }
+            front.start_workers(None).await?;
+        }
+
+        match create(front, args, files, &plan).await {
+            Err(failure) if failure.conflict == Some(Conflict::Outdated) && retries_left > 0 => {
+                retries_left -= 1;
+                files.clone_from(&written);
+            }
+            created => return Ok((plan, created?)),
+        }
+    }
 }
 
 /// Prints the plan, and neither starts nor changes a sweep.

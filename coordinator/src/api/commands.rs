@@ -44,6 +44,11 @@ pub(crate) enum CommandError {
     /// The caller may not do this. For example, a submitter tried to change another user's work.
     #[error("{0}")]
     Forbidden(String),
+    /// The plan of a pipeline's `--resume` has counted on this sweep still waiting.
+    #[error(
+        "{0} has started since the plan was made, so nothing was changed: run the command again"
+    )]
+    OutdatedPlan(String),
     /// A spec failed admission.
     #[error("{}", describe(.0))]
     Problems(Vec<Problem>),

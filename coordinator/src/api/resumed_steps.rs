@@ -72,7 +72,7 @@ pub(crate) async fn apply(
         commands: Vec::new(),
     };
     rehearsal.check_still(&body.not_started, |sweep| {
-        sweep.last_start_in_place().is_none()
+        sweep.trials().iter().all(|trial| trial.history.is_empty())
     })?;
     rehearsal.check_still(&body.without_inputs, |sweep| !sweep.has_taken_inputs())?;
     for step in body.continued {
@@ -136,10 +136,7 @@ impl Rehearsal {
             .iter()
             .filter_map(|name| cluster.sweep(cluster.sweep_named(name)?));
         match sweeps.find(|sweep| !waits(sweep)) {
-            Some(sweep) => Err(CommandError::InvalidRequest(format!(
-                "{} has started since the plan was made, so nothing was changed: run the command again",
-                sweep.name
-            ))),
+            Some(sweep) => Err(CommandError::OutdatedPlan(sweep.name.clone())),
             None => Ok(()),
         }
     }

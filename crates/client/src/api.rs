@@ -260,6 +260,8 @@ fn refusal(status: StatusCode, body: &[u8]) -> Error {
         failure.conflict = Some(Conflict::InUse);
     } else if status == StatusCode::FORBIDDEN {
         failure.conflict = Some(Conflict::Forbidden);
+    } else if status == StatusCode::PRECONDITION_FAILED {
+        failure.conflict = Some(Conflict::Outdated);
     }
     failure
 }

@@ -53,6 +53,8 @@ pub enum Conflict {
     Forbidden,
     /// The sweep that was to be resumed has higher limits than the spec.
     LowerLimits,
+    /// The fleet has moved on since the request was planned.
+    Outdated,
 }
 
 impl Error {

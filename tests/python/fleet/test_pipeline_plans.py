@@ -2,9 +2,12 @@
 
 import json
 import shutil
+import threading
+from contextlib import suppress
 
 import pytest
 
+from support.relay import Relay
 from support.team import team
 from support.waiting import wait_until
 
@@ -212,3 +215,50 @@ def test_a_grid_that_loses_its_best_point_gets_another_winner(project):
         )
         assert project.resume().count("grid") == runs
         assert (project.disk / "winner").read_text() == f"{max(values)}\n"
+
+
+class SlowRelay(Relay):
+    """Holds the request that carries out a plan, until `passes` is set."""
+
+    def __init__(self, port):
+        super().__init__(port)
+        self.holds, self.passes = threading.Event(), threading.Event()
+
+    def copy(self, source, target):
+        with suppress(OSError):
+            while data := source.recv(1 << 16):
+                if b"POST /v1/steps/resume" in data:
+                    self.holds.set()
+                    self.passes.wait(120)
+                target.sendall(data)
+
+
+def test_a_step_that_starts_between_the_plan_and_its_request_runs_once(fleet, project):
+    def write(rows):
+        project.write(
+            make=(f"echo {rows} > rows",),
+            racing=("sh fit.sh {inputs.a}/rows", {"inputs": {"a": "make"}, "workdir": "here"}),
+            late=("cat model", {"after": "racing", "workdir": "here"}),
+        )
+
+    (project.folder / "fit.sh").write_text("cat $1 > model; touch ../began; until test -e ../go; do sleep 0.05; done")
+    (project.disk / "go").touch()
+    write(1)
+    project.resume()
+    for name in ["go", "began", "log"]:
+        (project.disk / name).unlink()
+    write(2)
+    late = project.json("sweep", "submit")[2]["sweep"]
+    wait_until((project.disk / "began").exists, 60)
+
+    with SlowRelay(int(fleet.address.split(":")[1])) as relay:
+        threading.Thread(target=relay.serve_forever, daemon=True).start()
+        process = fleet.start("ann", "run", project.file, "--resume", "--coordinator", relay.address)
+        assert relay.holds.wait(60)
+        (project.disk / "go").touch()
+        fleet.run("sweep", "watch", late)
+        relay.passes.set()
+        _, errors = process.communicate(timeout=120)
+        relay.shutdown()
+    assert process.returncode == 0, errors.decode()
+    assert (project.disk / "log").read_text().split() == ["make", "racing", "late"]

@@ -247,14 +247,14 @@ impl Resumption {
         let gets_work = |sweep: &String| runs().any(|run| run.sweep == *sweep && run.gets_work);
         for file in files {
             let decision = self.decision(file);
-            // In place, a later start would overwrite the results of the sweep that the plan keeps.
-            if !decision.sweeps().is_empty() {
-                let waiting = self
-                    .replaced(&file.spec.name)
-                    .filter(|run| run.started.is_none());
-                body.not_started
-                    .extend(waiting.map(|run| run.sweep.clone()));
-            }
+            // A sweep that starts after all may do the work of its successor. In place, it also
+            // overwrites the results of a sweep that the plan keeps.
+            let waiting = self
+                .replaced(&file.spec.name)
+                .filter(|run| run.started.is_none());
+            body.not_started
+                .extend(waiting.map(|run| run.sweep.clone()));
+
             if let Decision::Continues(sweep) = decision
                 && let Some(run) = self.run(file, sweep)
                 && run.predecessors.iter().any(|(_, other)| gets_work(other))

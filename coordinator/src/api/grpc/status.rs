@@ -61,7 +61,9 @@ impl From<CommandError> for Status {
             | CommandError::Problems(_)
             | CommandError::EditRefused(_) => Status::invalid_argument(text),
             CommandError::Forbidden(_) => Status::permission_denied(text),
-            CommandError::MissingBlobs { .. } => Status::failed_precondition(text),
+            CommandError::MissingBlobs { .. } | CommandError::OutdatedPlan(_) => {
+                Status::failed_precondition(text)
+            }
             CommandError::Store(_) => Status::resource_exhausted(text),
         }
     }

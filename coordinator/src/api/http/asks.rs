@@ -160,6 +160,7 @@ pub(super) fn status_code(error: &CommandError) -> StatusCode {
         CommandError::Select(_) => StatusCode::NOT_FOUND,
         CommandError::Forbidden(_) => StatusCode::FORBIDDEN,
         CommandError::MissingBlobs { .. } | CommandError::EditRefused(_) => StatusCode::CONFLICT,
+        CommandError::OutdatedPlan(_) => StatusCode::PRECONDITION_FAILED,
         CommandError::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
         CommandError::App(error) => match error {
             AppError::Refused(Refusal::NoSuchSweep | Refusal::NoSuchTrial) => StatusCode::NOT_FOUND,
