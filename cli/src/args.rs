@@ -350,7 +350,7 @@ pub struct Validate {
     /// continues in another folder
     #[arg(long, conflicts_with = "resolved")]
     pub rehearse: bool,
-    /// Time for each of the three starts of a rehearsal
+    /// Time for each start of a rehearsal
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = bonfire_client::text::parse_duration)]
     pub time_limit: std::time::Duration,
 }

@@ -38,6 +38,7 @@ use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::model::origin::GitRevision;
 use bonfire_domain::spec::DEPLOYMENT_TAG;
 use bonfire_domain::view::{SweepDocument, SweepRow, SweepStatus, TrialRow, TrialStatus};
+use bonfire_proto::wire::{Action, Change, ControlSweep};
 use serde_json::json;
 
 use crate::args::{Cancel, Global, ListSweeps, LocalArgs, SortSweeps, SweepCommand, Top};
@@ -493,10 +494,18 @@ async fn resume(global: &Global, selector: &str, local: LocalArgs) -> Outcome {
         }
         // External trials need no local workers.
         if runs_elsewhere || row.external {
-            let fleet = &front.link.fleet;
-            let name = documents::control(fleet, &row.sweep, SweepAction::Resume).await?;
+            let name = &row.sweep;
+            let change = Change {
+                settings: Vec::new(),
+                action: Action::Sweep(ControlSweep {
+                    sweep: name.clone(),
+                    action: SweepAction::Resume,
+                }),
+            };
+            let changed = edit::send_with(&front.link, name, change).await?;
+            validate::show_warnings(&changed.warnings);
             if is_json() {
-                json::print(&documents::sweep(fleet, &name).await?);
+                json::print(&documents::sweep(&front.link.fleet, name).await?);
             } else {
                 print(&format!("{name} is resumed"));
             }

@@ -111,7 +111,11 @@ fn main() -> Result<(), Failure> {
     if is_on("frozen-norms") {
         model.norms = model.norms.freeze();
     }
-    let mut schedule = ExponentialLrSchedulerConfig::new(settings.lr, 0.99).init()?;
+    let mut rate = settings.lr;
+    if is_on("own-rate") {
+        rate /= (1 + Trial::current()?.rank()) as f64;
+    }
+    let mut schedule = ExponentialLrSchedulerConfig::new(rate, 0.99).init()?;
     if is_on("groups") {
         schedule = schedule.with_group(ParamGroup::ids_from_module(model.output.clone()), 1e-3);
     }

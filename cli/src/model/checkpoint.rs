@@ -4,7 +4,7 @@ use bonfire_client::{Error, documents, text};
 use bonfire_domain::classes::with_class;
 use bonfire_domain::cluster::DROPPED;
 use bonfire_domain::model::checkpoint::CheckpointManifest;
-use bonfire_domain::view::CheckpointDocument;
+use bonfire_domain::view::{CheckpointDocument, EARLIER_SUFFIX};
 use bonfire_proto::wire::DeleteCheckpoint;
 use bonfire_serving::model::checkpoint_data::{self, manifest, metrics};
 use serde_json::json;
@@ -88,6 +88,11 @@ fn describe(
             if manifest.exact { "yes" } else { "no" }.to_owned(),
         ));
         facts.extend(manifest.threads.map(|n| ("threads", n.to_string())));
+        facts.extend(
+            manifest
+                .trained
+                .map(|count| ("trained", table::training(count))),
+        );
         for part in &manifest.parts {
             facts.push((
                 "part",
@@ -146,6 +151,11 @@ async fn delete(global: &Global, checkpoint: &str) -> Outcome {
             "{checkpoint} is a trial, not one of its checkpoints"
         ));
         return Err(failure.hint_command("write SWEEP/NUMBER@STEP; see bonfire checkpoint list"));
+    }
+    if checkpoint.ends_with(EARLIER_SUFFIX) {
+        return Err(Error::invalid(format!(
+            "{checkpoint} is only deleted with its sweep, or when its trial has come as far again"
+        )));
     }
     let link = Link::open(global, IfMissing::Fail).await?;
     bonfire_client::sweep::own::check(&link.fleet, checkpoint).await?;

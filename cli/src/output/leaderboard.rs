@@ -33,6 +33,10 @@ pub fn leaderboard(document: &SweepDocument, best_max: usize) -> String {
         ));
     }
 
+    out.push_str(&table::extra_training(
+        ranked.iter().copied().take(best_max),
+    ));
+
     let is_pruned = ranked
         .first()
         .is_some_and(|best| best.state == TrialStatus::Pruned);

@@ -249,7 +249,34 @@ pub fn trials(rows: &[TrialRow], metrics: &[impl AsRef<str>]) -> String {
     header.extend(forks.then_some("forked from"));
     header.push("parameters");
     let numbers: Vec<usize> = (2..4 + metrics.len()).collect();
-    table(&header, &numbers, rows.iter().map(row))
+    table(&header, &numbers, rows.iter().map(row)) + &extra_training(rows)
+}
+
+/// The note below a table of trials that names those which a restart has trained longer.
+pub fn extra_training<'a>(rows: impl IntoIterator<Item = &'a TrialRow>) -> String {
+    let mut note = String::new();
+    for row in rows {
+        if let Some(extra) = row.extra_training {
+            let trial = &row.trial;
+            let amount = extra.describe();
+            note.push_str(&format!(
+                "\n{trial} trained longer after a restart: {amount}"
+            ));
+        }
+    }
+    if !note.is_empty() {
+        note.push('\n');
+    }
+    note
+}
+
+/// The training behind a program's weights.
+pub fn training(count: bonfire_domain::model::training_count::TrainingCount) -> String {
+    let evaluations = text::count(count.evaluations, "evaluation");
+    match count.steps {
+        Some(steps) => format!("{}, {evaluations}", text::count(steps, "optimiser step")),
+        None => evaluations,
+    }
 }
 
 /// The state of a trial, which one it repeats, whether it breaks `search.require`, and whether it

@@ -1,9 +1,10 @@
 //! `init`: creates a spec for a command, a sweep of W&B, a table or a folder of images, or an
 //! example that is included in the binary.
 
+mod candidates;
 mod cargo;
-
 mod command;
+mod compare;
 mod copy;
 mod objective;
 mod observe;
@@ -11,6 +12,7 @@ mod options;
 mod page;
 mod parameters;
 mod resume;
+mod terminal;
 mod views;
 mod wandb;
 

@@ -228,6 +228,7 @@ fn changes(old: &Program, new: &Program) -> Vec<&'static str> {
             "checkpoint.every",
             old.checkpoint_every != new.checkpoint_every,
         ),
+        ("checkpoint.resume", old.never_resumes != new.never_resumes),
         ("setup", old.setup != new.setup),
         ("workdir", old.workdir != new.workdir),
         ("data.stream", old.streams != new.streams),

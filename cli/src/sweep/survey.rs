@@ -1,11 +1,15 @@
 //! What one run of a command has shown: its output, and the notes of `bonfire_survey.py`. `init`
-//! and the rehearsal judge by this evidence. Only `contents` does I/O.
+//! and the rehearsal judge by this evidence. Only `contents` and `tail` do I/O.
 
 pub mod checkpoints;
 pub mod contents;
+mod improvements;
 pub mod metrics;
 pub mod names;
 pub mod printed;
+pub mod rates;
+pub mod restart;
+pub mod tail;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -15,6 +19,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use self::names::Hyperparameter;
+use self::rates::Rates;
+use self::restart::{Checksum, WeightSample};
 
 /// Of a longer output, only the end counts.
 const LINES_MAX: usize = 50_000;
@@ -24,8 +30,10 @@ const LINE_CHARS_MAX: usize = 1_000;
 pub struct Survey {
     pub lines: VecDeque<Line>,
     output_bytes: u64,
-    /// The size of the output at each optimiser step that has followed new output.
-    step_offsets: BTreeSet<u64>,
+    /// For each optimiser step that has followed new output: the size of the output, and the number
+    /// of earlier steps.
+    step_offsets: BTreeMap<u64, u64>,
+    pub rates: Rates,
     /// By channel and name: each value, after the number of optimiser steps before it.
     pub values: BTreeMap<(String, String), Vec<(u64, f64)>>,
     /// The working directory.
@@ -41,8 +49,11 @@ pub struct Survey {
     pub variables: BTreeSet<String>,
     pub first_step: Option<FirstStep>,
     pub gpus: u32,
-    /// The first step after the last write.
+    /// The number of optimiser steps that have begun.
     pub steps: u64,
+    pub weights: Vec<WeightSample>,
+    /// By step.
+    pub checksums: BTreeMap<u64, Checksum>,
     /// The number of calls of `bonfire.save`.
     pub own_saves: usize,
 }
@@ -64,6 +75,8 @@ pub struct FirstStep {
 pub struct Written {
     /// The number of optimiser steps at each write.
     pub steps: Vec<u64>,
+    /// The size of the output at each write that was announced.
+    output_bytes: Vec<u64>,
     /// Whether a library has saved tensors to it, whatever its name is.
     pub is_weights: bool,
     /// Whether its last version has got another name.
@@ -113,18 +126,22 @@ enum SurveyNote {
     Write {
         path: String,
         steps: u64,
+        output_bytes: u64,
         is_weights: bool,
         source: Option<String>,
     },
     Read(String),
     Variable(String),
     FirstStep(FirstStep),
-    StepAfter(u64),
+    StepAfter(u64, u64),
+    Rates(u64, Vec<f64>),
     Samples(u64, Vec<Vec<u8>>),
     Folder(PathBuf),
     Halted(bool),
     Gpus(u32),
     Steps(u64),
+    Weights(WeightSample),
+    Checksum(Checksum),
     OwnSave(serde::de::IgnoredAny),
 }
 
@@ -167,16 +184,15 @@ impl Survey {
             .map_or("", |line| &line.text)
     }
 
-    /// A number that two lines share if no optimiser step was between them.
+    /// When a line came: the number of optimiser steps before the line, or else its place in the
+    /// output.
     fn moment_of(&self, line: usize) -> u64 {
-        if self.first_step.is_none() || self.step_offsets.is_empty() {
-            return line as u64;
-        }
-        self.step_offsets
-            .range(self.lines[line].end..)
-            .next()
-            .copied()
-            .unwrap_or(u64::MAX)
+        let end = self.lines[line].end;
+        let Some((_, last)) = self.step_offsets.last_key_value() else {
+            return end;
+        };
+        let next = self.step_offsets.range(end..).next();
+        next.map_or(self.steps.max(last + 1), |(_, steps)| *steps)
     }
 
     /// Keeps what patterns in `metrics` would see: the last state of the line, without colours.
@@ -229,13 +245,15 @@ impl Survey {
             SurveyNote::Write {
                 path,
                 steps,
+                output_bytes,
                 is_weights,
                 source,
             } => {
                 self.add_write(&path, steps, is_weights, source.as_deref());
-                self.written
-                    .entry(path)
-                    .and_modify(|file| file.is_announced = true);
+                self.written.entry(path).and_modify(|file| {
+                    file.is_announced = true;
+                    file.output_bytes.push(output_bytes);
+                });
             }
             SurveyNote::Read(path) if !self.written.contains_key(&path) => {
                 _ = self.read.insert(path)
@@ -243,14 +261,19 @@ impl Survey {
             SurveyNote::Read(_) => {}
             SurveyNote::Variable(name) => _ = self.variables.insert(name),
             SurveyNote::FirstStep(step) => _ = self.first_step.get_or_insert(step),
-            SurveyNote::StepAfter(bytes) => _ = self.step_offsets.insert(bytes),
+            SurveyNote::StepAfter(bytes, steps) => {
+                _ = self.step_offsets.entry(bytes).or_insert(steps)
+            }
+            SurveyNote::Rates(step, rates) => self.rates.add(step, rates),
             SurveyNote::Samples(steps, samples) => {
                 self.samples.entry(steps).or_default().extend(samples)
             }
             SurveyNote::Folder(folder) => self.folder = folder,
             SurveyNote::Halted(is_halted) => self.is_halted = is_halted,
             SurveyNote::Gpus(count) => self.gpus = count,
-            SurveyNote::Steps(steps) => self.steps = steps,
+            SurveyNote::Steps(steps) => self.steps = self.steps.max(steps),
+            SurveyNote::Weights(sample) => self.weights.push(sample),
+            SurveyNote::Checksum(checksum) => _ = self.checksums.insert(checksum.step, checksum),
             SurveyNote::OwnSave(_) => self.own_saves += 1,
         }
     }

@@ -145,6 +145,22 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
             .map(|note| ("files", text::visible(note))),
     );
 
+    // Without a restart, the count says no more than the epochs.
+    if row.attempts > 1 {
+        facts.extend(row.trained.map(|count| ("trained", table::training(count))));
+    }
+    if let Some(extra) = row.extra_training {
+        let text = format!("{}, because of a restart", extra.describe());
+        facts.push(("trained longer", text));
+    }
+    if let Some(earlier) = &document.earlier_checkpoint {
+        let text = format!(
+            "does not rank, but its checkpoint of epoch {} is kept as {}",
+            earlier.epoch, earlier.checkpoint
+        );
+        facts.push(("earlier attempt", text));
+    }
+
     if row.checkpoints_dropped {
         facts.push(("checkpoints", DROPPED.to_owned()));
     }
@@ -152,9 +168,12 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
     if !document.exact {
         facts.push((
             "exact",
-            "no: the hardware, the version, the virtual shards or the rows changed after it began"
+            "no: the hardware, the version, the virtual shards or the rows changed after it began, or its weights differed between workers or after a restart"
                 .to_owned(),
         ));
+    }
+    if let Some(unchecked) = &document.exact_unchecked {
+        facts.push(("exact", format!("not fully checked: {unchecked}")));
     }
 
     facts.retain(|(_, value)| !value.is_empty());

@@ -152,6 +152,7 @@ async fn propose_steps(
             sweep_name,
             dataset,
             stored_spec,
+            held_trials,
         } = plan_next(context, id, steps[*steps_done..].to_vec()).await?;
         if !is_admitted {
             changed.warnings.clear();
@@ -202,6 +203,10 @@ async fn propose_steps(
                 let command = Box::new(command);
                 context.app.propose(Command::By { who, command }).await
             }
+            Some(command) if !held_trials.is_empty() => {
+                let hold = Command::HoldForOwner { sweep: id };
+                context.app.propose_all(vec![hold, command]).await
+            }
             Some(command) => context.app.propose(command).await,
             None => Ok(Vec::new()),
         };
@@ -212,6 +217,7 @@ async fn propose_steps(
                     changed.name = affected_name(step, sweep_name, &effects);
                 }
                 changed.changes.extend(plan.changes);
+                changed.warnings.extend(held_trials_warning(&held_trials));
                 *steps_done += 1;
                 continue;
             }
@@ -239,6 +245,8 @@ struct NextPlan {
     sweep_name: String,
     dataset: Option<Digest>,
     stored_spec: Arc<Spec>,
+    /// The names of the trials in place that the next step must leave paused (I24).
+    held_trials: Vec<String>,
 }
 
 /// Plans the remaining steps.
@@ -260,13 +268,33 @@ async fn plan_next(
     let at = context.clock.wall();
     let stored_spec = Arc::clone(&sweep.spec);
 
+    let is_resume = steps.first() == Some(&ChangeStep::Sweep(SweepAction::Resume));
+    let mut held_trials = Vec::new();
+    if is_resume && caller().as_deref() != sweep.owner() {
+        let numbers = sweep.overwritten_by_resume().into_iter();
+        held_trials.extend(numbers.map(|number| sweep.label_of(number)));
+    }
+
     let planned = spawn_blocking(move || plan(cluster, id, &steps, at)).await;
     Ok(NextPlan {
         plan: planned.map_err(|_| AppError::Stopping)??,
         sweep_name,
         dataset,
         stored_spec,
+        held_trials,
     })
+}
+
+fn held_trials_warning(trials: &[String]) -> Option<String> {
+    let (first, others) = trials.split_first()?;
+    let others = match others.len() {
+        0 => String::new(),
+        count => format!(" The same holds for {count} more of the sweep's trials."),
+    };
+    Some(format!(
+        "{first} stays paused: it runs in its owner's folder and has no checkpoint, so a new start may overwrite its results.{others} \
+         Its owner can start it again with: bonfire trial resume {first}"
+    ))
 }
 
 /// The name of the sweep or trial that a step has changed or created.

@@ -260,6 +260,13 @@ fn create_from_state(
             encode(&document.checkpoints)
         }
         Request::Checkpoint { text, best } => {
+            if let Some(trial) = text.strip_suffix(view::EARLIER_SUFFIX) {
+                let id = selector::trial(cluster, trial)?;
+                let sweep = cluster.sweep(id.sweep).ok_or_else(|| deleted(&text))?;
+                let checkpoint = view::earlier_checkpoint(sweep, id.number, best);
+                let kind = "checkpoint";
+                return encode(&checkpoint.ok_or(selector::SelectError::None { kind, text })?);
+            }
             let (id, step) = selector::checkpoint(cluster, &text, best)?;
             let document = view::trial(cluster, id).ok_or_else(|| deleted(&text))?;
             let checkpoint = document.checkpoints.into_iter().find(|c| c.step == step);

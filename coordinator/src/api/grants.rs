@@ -21,10 +21,11 @@ pub(crate) struct Grant {
     pub(crate) submitter: Option<Submitter>,
 }
 
-/// Whether the worker is lost, but would get this attempt back if it rejoined now. `id` is the
+/// Whether the worker is lost, but may get this attempt back when it rejoins. `id` is the
 /// attempt's id as the worker knows it.
 pub(crate) fn may_resume(cluster: &Cluster, worker: WorkerId, id: AttemptId) -> bool {
-    cluster.worker(worker).is_none() && cluster.can_resume(cluster.restore_mark().attempt(id))
+    let id = cluster.restore_mark().attempt(id);
+    cluster.worker(worker).is_none() && (cluster.can_resume(id) || cluster.can_reinstate(id))
 }
 
 /// The identity of an attempt. `id` is the attempt's id as the worker knows it.

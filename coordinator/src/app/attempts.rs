@@ -19,12 +19,11 @@ impl Attempts {
             .copied()
     }
 
-    /// Records an attempt, unless a newer attempt of the trial is already recorded.
+    /// Must be called in the order of the log. A reinstated attempt has a lower number than the
+    /// attempt that it replaces.
     pub(crate) fn set_started(&self, trial: TrialId, attempt: Attempt) {
-        let attempt = attempt.without_member();
         let mut by_trial = self.0.write().unwrap_or_else(|e| e.into_inner());
-        let latest = by_trial.entry(trial).or_insert(attempt);
-        *latest = attempt.max(*latest);
+        by_trial.insert(trial, attempt.without_member());
     }
 
     pub(crate) fn remove_sweep(&self, sweep: SweepId) {

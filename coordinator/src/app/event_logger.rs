@@ -43,6 +43,15 @@ impl EventLogger {
                     tracing::info!(trial = name, attempt, reason, "an attempt failed");
                 }
             }
+            Effect::Reinstated { id } => {
+                if let Some(sweep) = cluster.sweep(id.trial.sweep) {
+                    tracing::info!(
+                        trial = sweep.label_of(id.trial.number),
+                        attempt = id.attempt.0,
+                        "a lost worker is back, and its copy of a trial overrules the restart"
+                    );
+                }
+            }
             Effect::WorkerChanged { worker } => {
                 if let Some(worker) = cluster.worker(*worker) {
                     let name = &worker.info.name;

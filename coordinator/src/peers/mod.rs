@@ -13,6 +13,7 @@ mod first_snapshot;
 mod follower_journals;
 mod forwarding;
 mod interface;
+mod newer_group;
 mod no_leader;
 mod requests;
 mod runs_follower;
@@ -56,6 +57,7 @@ pub(crate) use catch_up::catch_up;
 pub use catch_up::is_silent_member;
 use forwarding::{forward, wait_until_replaced};
 use interface::PeerServer;
+use newer_group::NewerGroup;
 pub(crate) use start::start;
 
 const REMOVED_MESSAGE: &str = "this coordinator was removed or replaced: to use it again, start it with a new data directory; \
@@ -100,10 +102,27 @@ impl Node {
             crate::blobs::store::retained_blobs::publish_regularly(self.disk.store.clone()),
         );
 
+        let mut newer =
+            newer_group::find_at_start(&self.peer_server, &self.disk.tokens.fleet()).await;
         loop {
+            if let Some(newer) = newer.take() {
+                self.join_newer_group(newer).await?;
+            }
+
             let nodes = self.peer_server.nodes();
             let token = self.disk.tokens.fleet();
-            let result = self.run_role(&nodes, &token, shutdown).await;
+            let (leader_sender, leader) = watch::channel(None);
+            let end_role = shutdown.child_token();
+            let mut role = std::pin::pin!(self.run_role(&nodes, &token, leader_sender, &end_role));
+            let result = tokio::select! {
+                result = &mut role => result,
+                found = newer_group::wait_for(&self.peer_server, leader, &token) => {
+                    newer = Some(found);
+                    end_role.cancel();
+                    role.await
+                }
+            };
+
             self.peer_server.set_app(None);
             match result {
                 Err(RunError::Deposed) => tracing::info!("this coordinator is not the leader"),
@@ -116,10 +135,32 @@ impl Node {
                         .await
                         .map_err(RunError::Fatal)?;
                 }
-                Ok(()) if !shutdown.is_cancelled() => {} // the fleet's token was replaced
+                // The fleet's token was replaced, or there is a newer group.
+                Ok(()) if !shutdown.is_cancelled() => {}
                 result => return result,
             }
         }
+    }
+
+    /// Enters the generation of another coordinator. Fails if that group has replaced this one.
+    async fn join_newer_group(&self, newer: NewerGroup) -> Result<(), RunError> {
+        let NewerGroup { address, status } = newer;
+        let nodes = self.peer_server.nodes();
+        // This coordinator's own log may have brought the same change meanwhile.
+        if status.generation <= nodes.generation {
+            return Ok(());
+        }
+        if !status.addresses.contains_key(&nodes.own_id) {
+            return Err(RunError::Fatal(REMOVED_MESSAGE.to_owned()));
+        }
+
+        if let Err(reason) = self
+            .enter_generation(status.generation, status.addresses, Some(&address))
+            .await
+        {
+            tracing::warn!(reason, "cannot join the new group of coordinators yet");
+        }
+        Ok(())
     }
 
     /// Enters a new generation of the group. `from`: as in [`first_snapshot::enter_generation`].
@@ -172,6 +213,7 @@ impl Node {
         &self,
         nodes: &Coordinators,
         token: &Token,
+        leader_sender: watch::Sender<Option<u64>>,
         shutdown: &CancellationToken,
     ) -> Result<(), RunError> {
         // At a shutdown, the log must not be opened again, because that would keep the data
@@ -198,7 +240,7 @@ impl Node {
         let clock = Clock::start(self.disk.data.last_time());
         let health = Health::default();
         let (message_sender, messages) = mpsc::unbounded_channel();
-        let (leader_sender, leader) = watch::channel(None);
+        let leader = leader_sender.subscribe();
 
         let runs = &self.disk.runs;
         let (runs_stored, last_logged) = runs.progress();
@@ -275,13 +317,6 @@ impl Node {
         // A forwarded connection has two sockets.
         let mut acceptor = Acceptor::new(limits, 2, encryption.clone(), metrics, health.clone());
 
-        let mut newer_generation = std::pin::pin!(no_leader::newer_generation(
-            &self.peer_server,
-            leader.clone(),
-            token
-        ));
-        let mut newer_peer = None;
-
         // As a follower, forward connections to the leader.
         let is_leading = loop {
             tokio::select! {
@@ -292,10 +327,6 @@ impl Node {
                     Err(_) => return main_loop_result(&mut end).await,
                 },
                 () = shutdown.cancelled() => break false,
-                peer = &mut newer_generation => {
-                    newer_peer = Some(peer);
-                    break false;
-                }
                 (client, permit) = acceptor.accept(&listener) => {
                     let id = *leader.borrow();
                     let to = id.and_then(|id| nodes.addresses.get(&id).cloned());
@@ -319,22 +350,7 @@ impl Node {
 
         if !is_leading {
             let _ = app.send(Input::Stop).await;
-            main_loop_result(&mut end).await?;
-
-            let Some((address, status)) = newer_peer else {
-                return Ok(());
-            };
-            if !status.addresses.contains_key(&nodes.own_id) {
-                return Err(RunError::Fatal(REMOVED_MESSAGE.to_owned()));
-            }
-
-            if let Err(reason) = self
-                .enter_generation(status.generation, status.addresses, Some(&address))
-                .await
-            {
-                tracing::warn!(reason, "cannot join the new group of coordinators yet");
-            }
-            return Err(RunError::Deposed);
+            return main_loop_result(&mut end).await;
         }
 
         tracing::info!("this coordinator leads");

@@ -1,83 +1,13 @@
-//! What a coordinator does while it finds no leader: it logs why it waits, and looks for a newer
-//! generation of its group. There is one if the members have changed without this coordinator's
-//! knowledge.
+//! Says why a coordinator finds no leader, and what to do.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use bonfire_proto::Token;
-use tokio::sync::watch;
-
-use super::bootstrap::PeerStatus;
-use super::interface::PeerServer;
-use super::requests::{PeerError, get_json};
 use crate::replication::group::Coordinators;
 
-/// Time between two checks whether there is a newer generation.
-const PAUSE: Duration = Duration::from_secs(1);
-/// An election ends within this number of checks.
+/// An election ends within this number of checks, which are a second apart.
 const ELECTION_CHECKS_MAX: u32 = 10;
 /// If a leader can reach a coordinator, the leader contacts it within this number of checks.
 const CONTACT_CHECKS_MAX: u32 = 3;
-
-/// Waits until there is a coordinator in a newer generation, and returns that coordinator's address
-/// and status. Meanwhile logs the reason if there is no leader.
-pub(super) async fn newer_generation(
-    peer_server: &PeerServer,
-    leader: watch::Receiver<Option<u64>>,
-    token: &Token,
-) -> (String, PeerStatus) {
-    let mut last_logged = String::new();
-    let mut checks = 0;
-    loop {
-        tokio::time::sleep(PAUSE).await;
-        if leader.borrow().is_some() {
-            last_logged = String::new();
-            checks = 0;
-            continue;
-        }
-
-        checks += 1;
-        let nodes = peer_server.nodes();
-        let candidates: BTreeSet<&String> =
-            nodes.addresses.values().chain(peer_server.join()).collect();
-        let mut running = BTreeSet::new();
-        let mut has_other_token = false;
-
-        for address in candidates {
-            // A coordinator only counts as running at the address that the group has for it.
-            let expected_id = nodes
-                .addresses
-                .iter()
-                .find(|(_, member)| *member == address)
-                .map(|(id, _)| *id);
-            match get_json::<PeerStatus>(address, token, "/v1/peers").await {
-                Ok(status)
-                    if status.generation > nodes.generation && !status.addresses.is_empty() =>
-                {
-                    return (address.clone(), status);
-                }
-                Ok(status) if expected_id == Some(status.id) => {
-                    running.insert(status.id);
-                }
-                Err(PeerError::OtherToken) => has_other_token = true,
-                Ok(_) | Err(PeerError::Failed(_)) => {}
-            }
-        }
-
-        if has_other_token {
-            // The token was probably just replaced. If the tokens continue to differ, `access.rs`
-            // logs the remedy.
-            continue;
-        }
-
-        let reason = why_no_leader(&nodes, peer_server.join(), &running, checks);
-        if !reason.is_empty() && reason != last_logged {
-            tracing::info!("{reason}");
-            last_logged = reason;
-        }
-    }
-}
 
 /// The addresses of the coordinators that are down, if the remaining coordinators are not a
 /// majority. Otherwise empty.
@@ -104,7 +34,7 @@ fn awaited_addresses(nodes: &Coordinators, running: &BTreeSet<u64>) -> String {
 /// - `join`: the `--join` list of this start.
 /// - `running`: as in [`awaited_addresses`].
 /// - `checks`: number of consecutive checks without a leader.
-fn why_no_leader(
+pub(super) fn why_no_leader(
     nodes: &Coordinators,
     join: &[String],
     running: &BTreeSet<u64>,

@@ -1,5 +1,6 @@
 //! Asks the other coordinators whether their version of bonfire supports the [newer
-//! settings](bonfire_domain::model::settings) that a spec uses.
+//! settings](bonfire_domain::model::settings) that a spec uses, and the log entries that the leader
+//! writes by itself.
 
 use std::time::Duration;
 
@@ -36,15 +37,31 @@ pub(crate) async fn check(
     if !settings::needs_check(spec) {
         return Ok(());
     }
-    for client in replicator.clients() {
-        let response = client.call(Method::GET, "/v1/peers", Bytes::new());
-        if let Ok(Ok((_, body))) = tokio::time::timeout(RESPONSE_TIMEOUT, response).await
-            && let Ok(status) = serde_json::from_slice::<Status>(&body)
-            && let Some(address) = nodes.addresses.get(&status.id)
-        {
+    for status in statuses(replicator).await {
+        if let Some(address) = nodes.addresses.get(&status.id) {
             let name = format!("the coordinator {address}");
             settings::check(spec, &name, &status.settings)?;
         }
     }
     Ok(())
+}
+
+/// For each other coordinator that responds, by its id: whether it lists this name as known.
+pub(crate) async fn who_knows(replicator: &Replicator, name: &str) -> Vec<(u64, bool)> {
+    let knows = |status: Status| (status.id, status.settings.iter().any(|known| known == name));
+    statuses(replicator).await.into_iter().map(knows).collect()
+}
+
+/// The statuses of the other coordinators that respond.
+async fn statuses(replicator: &Replicator) -> Vec<Status> {
+    let mut statuses = Vec::new();
+    for client in replicator.clients() {
+        let response = client.call(Method::GET, "/v1/peers", Bytes::new());
+        if let Ok(Ok((_, body))) = tokio::time::timeout(RESPONSE_TIMEOUT, response).await
+            && let Ok(status) = serde_json::from_slice(&body)
+        {
+            statuses.push(status);
+        }
+    }
+    statuses
 }

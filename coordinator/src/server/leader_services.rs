@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::full_disk::hand_over_when_full;
+use super::older_coordinators::watch_versions;
 use super::unreachable_store::hand_over_without_store;
 use crate::api::auth::{AuthRules, guard};
 use crate::api::context::Context;
@@ -265,6 +266,7 @@ impl LeaderServices {
             )),
             tokio::spawn(hand_over_when_full(context.clone())),
             tokio::spawn(hand_over_without_store(context.clone(), disk.store.clone())),
+            tokio::spawn(watch_versions(context.clone())),
             tokio::spawn(pools),
         ]);
 

@@ -7,5 +7,6 @@ mod full_disk;
 mod held_steps;
 pub(crate) mod leader_services;
 pub(crate) mod listen;
+mod older_coordinators;
 pub(crate) mod running;
 mod unreachable_store;

@@ -146,8 +146,12 @@ async fn read_trial_runs(
     ids: impl Iterator<Item = TrialId>,
 ) -> Vec<TrialRun> {
     let ids: Vec<TrialId> = ids.collect();
+    let overruled = cluster.overruled_attempts(&ids);
     // If the tracker has ended, only the objective is known.
-    let series = tracker.find(ids.clone()).await.unwrap_or_default();
+    let series = tracker
+        .find(ids.clone(), overruled)
+        .await
+        .unwrap_or_default();
 
     let cluster = Arc::clone(cluster);
     let runs = spawn_blocking(move || {
@@ -181,7 +185,10 @@ pub(crate) fn trial_run(
 ) -> TrialRun {
     let label = sweep.label_of(trial.number);
     let time = |wall: WallMs| i64::try_from(wall.0).unwrap_or(i64::MAX);
-    let first_attempt = trial.history.first();
+    let first_attempt = trial
+        .history
+        .iter()
+        .min_by_key(|record| record.attempt.without_member());
     let last_attempt = trial.history.last();
     let ended = last_attempt.and_then(|attempt| Some(time(attempt.ended.as_ref()?.0)));
 

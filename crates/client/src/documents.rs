@@ -10,8 +10,8 @@ use bonfire_domain::model::time_use::TimeUse;
 use bonfire_domain::spec::{Spec, check};
 use bonfire_domain::view::selector::SelectError;
 use bonfire_domain::view::{
-    self, AttemptDocument, CheckpointDocument, DatasetDocument, LoadingDocument, SweepDocument,
-    SweepRow, TrialDocument,
+    self, AttemptDocument, CheckpointDocument, DatasetDocument, EARLIER_SUFFIX, LoadingDocument,
+    SweepDocument, SweepRow, TrialDocument,
 };
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::client::{ClientError, Fleet, Watch};
@@ -128,6 +128,10 @@ pub fn checkpoint_path(checkpoint: &str, best: bool) -> Result<String, Error> {
     match (name, step, step.is_none_or(|s| s.parse::<u64>().is_ok())) {
         (Some(name), None, _) => Ok(format!(
             "/v1/checkpoints/{name}{}",
+            if best { "?best" } else { "" }
+        )),
+        (Some(name), Some(_), _) if checkpoint.ends_with(EARLIER_SUFFIX) => Ok(format!(
+            "/v1/checkpoints/{name}{EARLIER_SUFFIX}{}",
             if best { "?best" } else { "" }
         )),
         (Some(name), Some(step), true) => Ok(format!("/v1/checkpoints/{name}@{step}")),

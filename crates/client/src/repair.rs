@@ -38,7 +38,11 @@ pub fn describe_loss(one: &UnsavedDocument) -> String {
     let trial = &one.trial;
     let time = one.since.get(..19).unwrap_or_default();
     let time = time.replace('T', " ");
-    if one.has_checkpoint {
+    if one.never_resumes {
+        format!(
+            "{trial} has checkpoint.resume: false, so it will repeat all its work since {time} UTC"
+        )
+    } else if one.has_checkpoint {
         format!("{trial} loses its work since {time} UTC, unless it saves when it is told to stop")
     } else {
         format!(

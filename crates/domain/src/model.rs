@@ -22,6 +22,7 @@ pub mod step_files;
 pub mod step_settings;
 pub mod time;
 pub mod time_use;
+pub mod training_count;
 pub mod unschedulable;
 pub mod worker;
 pub mod worker_timeouts;

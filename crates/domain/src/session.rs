@@ -10,6 +10,7 @@ pub mod checkpoint_uploads;
 mod input;
 mod missing_blobs;
 mod outbox;
+mod runs;
 mod unsent_events;
 
 use std::collections::VecDeque;
@@ -19,6 +20,7 @@ pub use unsent_events::UnsentEvents;
 
 use self::missing_blobs::MissingBlobs;
 use self::outbox::{NumberedEvent, Outbox};
+use self::runs::AwakeClock;
 use crate::id::{AttemptId, Now, Slot};
 use crate::messages::order::{Order, StartOrder, WorkerEvent, WorkerStatus};
 use crate::model::fault::AttemptEnd;
@@ -28,6 +30,22 @@ struct RunningAttempt {
     id: AttemptId,
     stopping: Option<StopRequest>,
     killed: bool,
+    /// The reading of the [`AwakeClock`] when the attempt began to train.
+    began_ms: Option<u64>,
+    /// See [`ExecutorEvent::Finished`].
+    end: Option<AttemptEnd>,
+}
+
+impl RunningAttempt {
+    fn new(id: AttemptId) -> RunningAttempt {
+        RunningAttempt {
+            id,
+            stopping: None,
+            killed: false,
+            began_ms: None,
+            end: None,
+        }
+    }
 }
 
 /// When an attempt was told to stop, and whether it should save a checkpoint.
@@ -70,6 +88,7 @@ pub struct Session {
     /// When the worker was told to shut down.
     leaving: Option<Now>,
     last_heartbeat: Option<Now>,
+    awake: AwakeClock,
 }
 
 impl Session {
@@ -83,11 +102,13 @@ impl Session {
             connected: false,
             leaving: None,
             last_heartbeat: None,
+            awake: AwakeClock::default(),
         }
     }
 
     /// Handles one input. Never blocks and reads no clock.
     pub fn step(&mut self, now: Now, input: SessionInput) -> Vec<SessionAction> {
+        self.awake.advance(now);
         match input {
             SessionInput::Connected => {
                 self.connected = true;
@@ -119,26 +140,11 @@ impl Session {
     /// The content of a heartbeat. The heartbeat lists the attempts that are running or queued, and
     /// the attempts whose end is not yet acknowledged.
     pub fn status(&self) -> WorkerStatus {
-        let mut attempts = Vec::new();
-        for slot in &self.slots {
-            attempts.extend(
-                slot.uploading
-                    .iter()
-                    .chain(&slot.running)
-                    .map(|running| running.id),
-            );
-            attempts.extend(slot.queue.iter().map(|order| order.id));
-        }
-
-        for event in self.outbox.non_evaluations() {
-            if let WorkerEvent::Ended { id, .. } = event {
-                attempts.push(*id);
-            }
-        }
-
+        let runs = self.runs();
         let first = self.outbox.events().keys().next().copied();
         WorkerStatus {
-            attempts,
+            attempts: runs.iter().map(|run| run.id).collect(),
+            runs,
             leaving: self.leaving.is_some(),
             first_unacknowledged: first.unwrap_or(self.outbox.next_sequence),
             replaces: self.config.replaces,
@@ -244,11 +250,7 @@ impl Session {
             return vec![];
         };
 
-        slot.running = Some(RunningAttempt {
-            id: order.id,
-            stopping: None,
-            killed: false,
-        });
+        slot.running = Some(RunningAttempt::new(order.id));
         vec![SessionAction::Begin {
             slot: slot_number,
             order,
@@ -307,6 +309,18 @@ impl Session {
                 self.start_next(slot_number)
             }
             ExecutorEvent::Unstarted { id } => self.note_unstarted(now, id),
+            ExecutorEvent::Began { id } => {
+                if let Some(attempt) = slot.started_attempts().find(|attempt| attempt.id == id) {
+                    attempt.began_ms.get_or_insert(self.awake.ms);
+                }
+                vec![]
+            }
+            ExecutorEvent::Finished { id, end } => {
+                if let Some(attempt) = slot.started_attempts().find(|attempt| attempt.id == id) {
+                    attempt.end = Some(end);
+                }
+                vec![]
+            }
             ExecutorEvent::Released => {
                 slot.uploading.extend(slot.running.take());
                 self.start_next(slot_number)

@@ -6,6 +6,7 @@ mod attempts;
 mod confirmation;
 mod datasets;
 mod external;
+mod extra_training;
 mod fleet;
 mod holds;
 mod hours;
@@ -53,6 +54,7 @@ pub use attempts::AttemptDocument;
 pub use confirmation::{CandidateDocument, ConfirmationDocument};
 pub use datasets::{DatasetDocument, TreeDocument, dataset, datasets};
 pub use external::{AskDocument, TellDocument, ask_document};
+pub use extra_training::{ExtraTraining, TrainingUnit};
 pub use fleet::{
     FleetDocument, NodeDocument, WorkerDocument, absent_workers, cordoned_workers, lost_workers,
     used_slots, workers,
@@ -82,7 +84,10 @@ pub use steps::{RelatedSweep, StepDocument, steps};
 pub use suggestions::{
     NeighbourDocument, SUGGESTIONS_MAX, SuggestionDocument, SuggestionsDocument, suggestions,
 };
-pub use trial::{CheckpointDocument, TrialDocument, checkpoints, run_id, trial};
+pub use trial::{
+    CheckpointDocument, EARLIER_SUFFIX, TrialDocument, checkpoints, earlier_checkpoint, run_id,
+    trial,
+};
 pub use warnings::{SEVERAL_MODELS, WarningDocument};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

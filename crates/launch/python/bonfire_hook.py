@@ -229,7 +229,8 @@ def _step() -> None:
 
 def _before_step(optimizer: object, *_: object) -> None:
     try:
-        first = _optimizers.setdefault(optimizer, _writes)
+        # The first optimiser trains the model, also if the script has written a file before.
+        first = _optimizers.setdefault(optimizer, _writes if _steps else 0)
     except TypeError:  # it is unhashable
         first = 0
     # An optimiser that is new since the last save may train something else, such as a probe within a validation.

@@ -21,10 +21,13 @@ from bonfire_imports import after_import, around
 
 _IS_INIT = "BONFIRE_SURVEY" in os.environ
 _FOLDER = os.environ["BONFIRE_SURVEY" if _IS_INIT else "BONFIRE_REHEARSAL"]
-_ATTEMPT = _FOLDER if _IS_INIT else os.path.dirname(os.environ.get("BONFIRE_METRICS", ""))
+_ATTEMPT = (
+    _FOLDER if _IS_INIT else os.path.dirname(os.environ.get("BONFIRE_METRICS", ""))
+)
 _WORK = os.path.join(os.path.realpath(os.path.join(_ATTEMPT, "work")), "")
 _DEPTH_MAX, _SETTINGS_MAX = 4, 2000
-_steps, _has_written = 0, False
+_steps = _saves = 0
+_saves_at_step: int | None = None
 _output_bytes = _sampled_steps = 0
 _optimizer: Any = None
 _PID = os.getpid()
@@ -51,10 +54,23 @@ def _before(module: str, name: str, observe: Callable[..., object]) -> None:
     around(module, name, call)
 
 
-def _write(file: Any, is_weights: bool = False, is_emptied: bool = True, source: Any = None) -> None:
-    global _has_written, _sampled_steps
-    path = os.path.abspath(os.fsdecode(file if isinstance(file, (str, bytes, os.PathLike)) else file.name))
-    if "/__pycache__/" in path or (path.startswith(f"{_FOLDER}/") and not path.startswith(_WORK)):
+def _output_size() -> int:
+    """Only `init` has the output in a file."""
+    with suppress(OSError):
+        return os.stat(f"{_FOLDER}/output").st_size
+    return 0
+
+
+def _write(
+    file: Any, is_weights: bool = False, is_emptied: bool = True, source: Any = None
+) -> None:
+    global _saves, _sampled_steps
+    path = os.path.abspath(
+        os.fsdecode(file if isinstance(file, (str, bytes, os.PathLike)) else file.name)
+    )
+    if "/__pycache__/" in path or (
+        path.startswith(f"{_FOLDER}/") and not path.startswith(_WORK)
+    ):
         return
     # Large files are links to read-only views.
     if _IS_INIT and not source and path.startswith(_WORK) and os.path.islink(path):
@@ -63,7 +79,7 @@ def _write(file: Any, is_weights: bool = False, is_emptied: bool = True, source:
             os.unlink(path)
             if not is_emptied:
                 shutil.copyfile(original, path)
-    _has_written = True
+    _saves += is_weights
     # A forked child must not touch a GPU.
     if _sampled_steps < _steps and os.getpid() == _PID:
         _sampled_steps = _steps
@@ -73,6 +89,7 @@ def _write(file: Any, is_weights: bool = False, is_emptied: bool = True, source:
         write={
             "path": path.replace(_WORK, "", 1),
             "steps": _steps,
+            "output_bytes": _output_size(),
             "is_weights": is_weights,
             "source": source,
         }
@@ -98,10 +115,30 @@ def _flat(holder: Any, prefix: str = "", depth: int = 1) -> Iterator[tuple[str, 
             if name.startswith("_"):
                 continue
             value = items[name]
-            if value is None or isinstance(value, (int, str)) or (isinstance(value, float) and abs(value) < 1e300):
+            if (
+                value is None
+                or isinstance(value, (int, str))
+                or (isinstance(value, float) and abs(value) < 1e300)
+            ):
                 yield prefix + name, value
-            elif depth < _DEPTH_MAX and (isinstance(value, Mapping) or type(value).__name__.endswith("Namespace")):
+            elif depth < _DEPTH_MAX and (
+                isinstance(value, Mapping) or type(value).__name__.endswith("Namespace")
+            ):
                 yield from _flat(value, f"{prefix}{name}.", depth + 1)
+
+
+def _as_declared(action: Any, value: Any) -> Any:
+    """An option without a value is False if it takes a truth value, and None if it takes a text."""
+    if action.type is bool and value is None:
+        return False
+    is_text = action.type in (None, str) or (
+        isinstance(action.type, type) and issubclass(action.type, os.PathLike)
+    )
+    return (
+        None
+        if value is False and is_text and action.nargs != 0 and not action.choices
+        else value
+    )
 
 
 def _parse(parse: Any, parser: Any, *arguments: Any, **options: Any) -> Any:
@@ -111,13 +148,21 @@ def _parse(parse: Any, parser: Any, *arguments: Any, **options: Any) -> Any:
         if not any(action.dest == "training_script" for action in parser._actions):
             values = dict(_flat(parsed[0]))
             # Such an argument takes all options that follow it.
-            is_early = any(action.nargs in ("...", "A...") for action in parser._actions)
-            for action in (one for one in parser._actions if one.option_strings and one.dest in values):
-                flags = sorted(action.option_strings, key=lambda flag: not flag.startswith("--"))
+            is_early = any(
+                action.nargs in ("...", "A...") for action in parser._actions
+            )
+            for action in (
+                one
+                for one in parser._actions
+                if one.option_strings and one.dest in values
+            ):
+                flags = sorted(
+                    action.option_strings, key=lambda flag: not flag.startswith("--")
+                )
                 way = "switch" if action.nargs == 0 else "option"
                 _option(
                     action.dest,
-                    values[action.dest],
+                    _as_declared(action, values[action.dest]),
                     way,
                     flags,
                     help=str(action.help or ""),
@@ -130,11 +175,20 @@ def _parse_click(parse: Any, command: Any, context: Any, *arguments: Any) -> Any
     rest = parse(command, context, *arguments)
     with suppress(Exception):
         values = dict(_flat(context.params))
-        for one in (one for one in command.params if one.name in values and one.opts[0].startswith("-")):
+        for one in (
+            one
+            for one in command.params
+            if one.name in values and one.opts[0].startswith("-")
+        ):
             flags = sorted(one.opts, key=lambda flag: not flag.startswith("--"))
+            value = values[one.name]
+            if one.type.name == "boolean":
+                value = bool(value)
+            elif one.default is False and value in (False, "False"):
+                value = None
             _option(
                 one.name,
-                values[one.name],
+                value,
                 "switch" if one.is_flag else "option",
                 flags,
                 help=one.help or "",
@@ -146,7 +200,10 @@ def _parse_absl(parse: Any, flags: Any, *arguments: Any, **options: Any) -> Any:
     rest = parse(flags, *arguments, **options)
     with suppress(Exception):
         _options(
-            {flag.name: flag.value for flag in flags.get_key_flags_for_module("__main__")},
+            {
+                flag.name: flag.value
+                for flag in flags.get_key_flags_for_module("__main__")
+            },
             "_",
         )
     return rest
@@ -176,19 +233,31 @@ def _option(name: str, value: Any, way: str, flags: list[str], **more: object) -
 
 def _find_assignments() -> None:
     """With `name=value` in the command, the script's other settings are in the object that has these names."""
-    given = {found[2]: found[1] for word in sys.argv[1:] if (found := re.match(r"(--|)([a-zA-Z][\w.]*)=", word))}
+    given = {
+        found[2]: found[1]
+        for word in sys.argv[1:]
+        if (found := re.match(r"(--|)([a-zA-Z][\w.]*)=", word))
+    }
 
     def likeness(settings: Mapping[str, Any]) -> tuple[int, int, int]:
         """An object with the script's defaults has the same names, but not the command's values."""
         names = given.keys() & settings
-        return len(names), sum(f"{given[name]}{name}={settings[name]}" in sys.argv for name in names), len(settings)
+        return (
+            len(names),
+            sum(f"{given[name]}{name}={settings[name]}" in sys.argv for name in names),
+            len(settings),
+        )
 
     frame: Any = sys._getframe()
     best: dict[str, Any] = {}
     while given and frame:
         holders = [frame.f_locals] if frame.f_locals is frame.f_globals else []
         own = getattr(frame.f_locals.get("self"), "__dict__", {})
-        holders += [one for name, one in {**own, **frame.f_locals}.items() if re.search("args|cfg|conf|param", name)]
+        holders += [
+            one
+            for name, one in {**own, **frame.f_locals}.items()
+            if re.search("args|cfg|conf|param", name)
+        ]
         for holder in holders:
             with suppress(Exception):
                 best = max(best, dict(_flat(holder)), key=likeness)
@@ -198,12 +267,47 @@ def _find_assignments() -> None:
             _option(name, value, "found", [max(given.values()) + name])
 
 
+def _tell_weights(optimizer: Any) -> None:
+    """Before the first step and after each save, so that a restart shows whether it has the saved weights."""
+    global _saves_at_step
+    # In a rehearsal, the hook knows which writes are checkpoints.
+    earlier, _saves_at_step = (
+        _saves_at_step,
+        _saves + getattr(sys.modules.get("bonfire_hook"), "_writes", 0),
+    )
+    if earlier == _saves_at_step or os.environ.get("RANK", "0") != "0":
+        return
+    with suppress(Exception):  # the weights are only further evidence
+        groups, torch = optimizer.param_groups, sys.modules["torch"]
+        # A look at a sharded tensor would need all ranks.
+        tensors = [
+            one.data
+            for group in groups
+            for one in group["params"]
+            if type(one.data) is torch.Tensor
+        ]
+        numbers = [
+            number
+            for one in tensors[:: len(tensors) // 32 + 1]
+            for number in one.flatten()[:32].tolist()
+        ]
+        rates = [float(group.get("initial_lr", group["lr"])) for group in groups]
+        _tell(weights={"steps": _steps - 1, "numbers": numbers, "rates": rates})
+
+
+def _own_save(*_: object, **__: object) -> None:
+    global _saves
+    _saves += 1
+    _tell(own_save=_steps)
+
+
 def _step(optimizer: Any, *_: object) -> None:
-    global _steps, _has_written, _optimizer, _output_bytes
-    with suppress(OSError):
-        if (size := os.stat(f"{_FOLDER}/output").st_size) > _output_bytes:
-            _output_bytes = size
-            _tell(step_after=size)
+    global _steps, _optimizer, _output_bytes
+    if (size := _output_size()) > _output_bytes:
+        _output_bytes = size
+        _tell(step_after=[size, _steps])
+    if rates := bonfire_training.rates(optimizer):
+        _tell(rates=rates)
     _steps, _optimizer = _steps + 1, optimizer
     if _steps == 1:
         has_state = bool(getattr(optimizer, "state", None))
@@ -218,9 +322,8 @@ def _step(optimizer: Any, *_: object) -> None:
         cuda = sys.modules.get("torch.cuda")
         if cuda and cuda.is_initialized():
             _tell(gpus=int(os.environ.get("LOCAL_WORLD_SIZE", "1")))
-    if _has_written:
-        _has_written = False
-        _tell(steps=_steps)
+    _tell_weights(optimizer)
+    _tell(steps=_steps)
     # Here, a kill cuts no checkpoint short.
     if os.path.exists(f"{_FOLDER}/halt"):
         _tell(halted=True)
@@ -233,7 +336,10 @@ def _adapt_optimizers(module: Any) -> None:
 
 
 def _log(channel: str, values: Mapping[str, Any]) -> None:
-    values = {name: one.item() if getattr(one, "shape", ()) == (1,) else one for name, one in values.items()}
+    values = {
+        name: one.item() if getattr(one, "shape", ()) == (1,) else one
+        for name, one in values.items()
+    }
     for name, value in bonfire_wandb.numbers(values):
         _tell(value=[channel, name, f"{value:.6g}", _steps])
 
@@ -244,8 +350,13 @@ def _read_variable(read: Any, variables: Any, name: Any) -> Any:
         frame = frame.f_back
     # Libraries look at many variables. Those that count for a trial are the project's, and a library's own.
     library = frame.f_globals.get("__name__", "").partition(".")[0].upper()
-    is_named = name in frame.f_code.co_consts and os.path.abspath(frame.f_code.co_filename).startswith(_WORK)
-    if isinstance(name, str) and ((is_named and frame.f_code.co_filename[0] != "<") or name.startswith(f"{library}_")):
+    is_named = name in frame.f_code.co_consts and os.path.abspath(
+        frame.f_code.co_filename
+    ).startswith(_WORK)
+    if isinstance(name, str) and (
+        (is_named and frame.f_code.co_filename[0] != "<")
+        or name.startswith(f"{library}_")
+    ):
         _tell_once("variable", name)
     return value
 
@@ -279,13 +390,17 @@ _before(
 _before(
     "h5py",
     "File.__init__",
-    lambda _, name, mode="r", *__, **___: None if mode == "r" else _write(name, False, mode == "w"),
+    lambda _, name, mode="r", *__, **___: (
+        None if mode == "r" else _write(name, False, mode == "w")
+    ),
 )
 for _writer in ("torch.utils.tensorboard.writer", "tensorboardX.writer"):
     _before(
         _writer,
         "SummaryWriter.add_scalar",
-        lambda _, tag, scalar_value, *__, **___: _log("tensorboard", {tag: scalar_value}),
+        lambda _, tag, scalar_value, *__, **___: _log(
+            "tensorboard", {tag: scalar_value}
+        ),
     )
     _before(
         _writer,
@@ -303,10 +418,12 @@ _before(
 _before(
     "mlflow.tracking.client",
     "MlflowClient.log_batch",
-    lambda _, run_id, metrics=(), *__, **___: _log("mlflow", {one.key: one.value for one in metrics}),
+    lambda _, run_id, metrics=(), *__, **___: _log(
+        "mlflow", {one.key: one.value for one in metrics}
+    ),
 )
 _before("bonfire", "log", lambda **values: _log("bonfire", values))
-_before("bonfire", "save", lambda *_, **__: _tell(own_save=_steps))
+_before("bonfire", "save", _own_save)
 _before(
     "hydra.core.utils",
     "run_job",

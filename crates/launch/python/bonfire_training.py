@@ -18,6 +18,9 @@ _used: dict[str, set[float]] = {
     "batch": set(),
 }
 _forward_hooks: list[Any] = []
+_GROUPS_MAX, _DENSE_STEPS = 16, 256
+_first_optimizer: Any = None
+_first_optimizer_steps = 0
 
 
 def _add(kind: str, value: Any) -> None:
@@ -39,6 +42,26 @@ def used(optimizer: Any) -> dict[str, list[float]]:
             _add("weight_decay", group.get("weight_decay"))
             _add("momentum", group.get("momentum", group.get("betas", [None])[0]))
     return {kind: sorted(values) for kind, values in _used.items() if values}
+
+
+def rates(optimizer: Any) -> tuple[int, list[float]] | None:
+    """A step of the first optimiser, and each group's present and initial learning rate.
+
+    A long training skips more and more steps, but every start skips the same ones.
+    """
+    global _first_optimizer, _first_optimizer_steps
+    if _first_optimizer is None:
+        _first_optimizer = optimizer
+    if optimizer is not _first_optimizer:
+        return None
+    _first_optimizer_steps += 1
+    if _first_optimizer_steps % (1 << (_first_optimizer_steps // _DENSE_STEPS).bit_length()):
+        return None
+    with suppress(Exception):
+        groups = optimizer.param_groups if hasattr(optimizer, "param_groups") else [{"lr": optimizer.learning_rate}]
+        found = [group.get(key, group["lr"]) for group in groups[:_GROUPS_MAX] for key in ("lr", "initial_lr")]
+        return _first_optimizer_steps, [float(f"{float(rate):.6g}") for rate in found]
+    return None
 
 
 def samples(optimizer: Any) -> list[list[int]]:

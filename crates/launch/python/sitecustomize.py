@@ -42,7 +42,9 @@ _register()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_register)
 if "BONFIRE_PROJECT" in os.environ and sys.hexversion >= 0x03070000:
-    __import__("bonfire_editable").install(os.environ["BONFIRE_PROJECT"], is_edited=True)
+    __import__("bonfire_editable").install(
+        os.environ["BONFIRE_PROJECT"], is_edited=True
+    )
 if sys.hexversion >= 0x03070000:
     __import__("bonfire_packages")
 if "BONFIRE_OBSERVE" in os.environ and sys.hexversion >= 0x03070000:
@@ -53,10 +55,13 @@ if "BONFIRE_RESUME" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_restored_paths")
 if "BONFIRE_STOP" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_torchrun")
+if (
+    "BONFIRE_SURVEY" in os.environ or "BONFIRE_REHEARSAL" in os.environ
+) and sys.hexversion >= 0x03080000:
+    __import__("bonfire_survey")
+# Its pauses must follow the notes of the survey, since the kill comes within a pause.
 if "BONFIRE_REHEARSAL" in os.environ and sys.hexversion >= 0x03080000:
     __import__("bonfire_rehearsal")
-if ("BONFIRE_SURVEY" in os.environ or "BONFIRE_REHEARSAL" in os.environ) and sys.hexversion >= 0x03080000:
-    __import__("bonfire_survey")
 if "BONFIRE_PARAMS" in os.environ and sys.hexversion >= 0x03080000:
     __import__("bonfire_wandb").follow_trial()
 # Before Python 3.10, only a command shows its name here, and not a module.

@@ -345,6 +345,10 @@ impl ProgramSupervisor<'_> {
         }
 
         self.running.save_watched(Some(exit));
+        // After any other end, the weights since the last checkpoint are lost.
+        if code == Some(0) && stop.is_none() {
+            self.running.saver.report_current_count();
+        }
         let last_step = self.running.saver.lag().last_counted_step();
         self.running.reports.report_values(last_step);
         self.misses_worker = self.running.saver.finish();

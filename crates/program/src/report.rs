@@ -3,6 +3,7 @@
 pub mod advice;
 pub mod bars;
 pub mod checks;
+pub mod counter;
 pub mod counting;
 pub mod evaluations;
 pub mod exception;

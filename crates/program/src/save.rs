@@ -1,6 +1,7 @@
 //! Turns the files that a program saves into checkpoints.
 
 pub mod checkpoint;
+mod counts;
 pub mod lag;
 mod last_files;
 pub mod saver;

@@ -95,6 +95,13 @@ impl Curves {
         (reached > before).then(|| reached - 1)
     }
 
+    pub(crate) fn forget(&mut self, number: u32) {
+        self.trials.remove(&number);
+        for recent in &mut self.recent {
+            recent.remove(&number);
+        }
+    }
+
     /// The newest trials that have reached a rung.
     pub(crate) fn recent(&self, rung: usize) -> impl Iterator<Item = u32> {
         self.recent[rung].iter().copied()

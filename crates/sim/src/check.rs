@@ -230,6 +230,8 @@ pub(crate) fn check_at_end(world: &mut World<'_>) -> Result<(), String> {
         }
 
         world.report.trials += sweep.next;
+        let overruled = (0..sweep.next).flat_map(|number| sweep.overruled_attempts(number));
+        world.report.overruled += overruled.count() as u32;
         let forks = sweep.trials().iter().filter(|t| t.parent.is_some()).count();
         world.report.forks += forks as u32;
     }

@@ -31,6 +31,10 @@ pub enum IncidentKind {
     PowerLoss,
     /// SIGTERM.
     Stop,
+    /// A tunnel closes the connections and refuses new ones. The workers train on.
+    TunnelAway,
+    /// The machine stands still, while its clock goes on.
+    Sleep,
 }
 
 impl Scenario {
@@ -111,6 +115,51 @@ impl Scenario {
             snapshot_log_bytes: 16_384,
             horizon_ms: 1_200_000 + 30 * epoch_ms,
             ..Scenario::rough(seed)
+        }
+    }
+
+    /// Like [`Scenario::outage`], but one living worker is away for so long that it is lost, and
+    /// then returns with its trials. Some of their replacements have saved or ended by then.
+    pub fn returning_worker(seed: u64) -> Scenario {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut draw = |below: u64| rng.next_u64() % below;
+        let (kind, ms) = match draw(4) {
+            0 => (IncidentKind::Sleep, 125_000 + draw(90_000)),
+            1 => (IncidentKind::Cut, 125_000 + draw(90_000)),
+            _ => (IncidentKind::TunnelAway, 6_000 + draw(60_000)),
+        };
+        let incident = Incident {
+            kind,
+            at_ms: 20_000 + draw(40_000),
+            ms,
+            workers: vec![draw(WORKERS as u64) as usize],
+            crashes_leader: false,
+        };
+
+        let mut pace = || 7_000 + draw(25_000);
+        let mut specs = vec![
+            script_spec("unsaved", pace()) + "resources: { workers: 2 }\n",
+            script_spec("saves", pace()) + "workdir: here\n",
+        ];
+        for _ in 0..2 {
+            specs.push(model_spec("model", pace(), 9));
+            specs.push(script_spec("saves", pace()));
+            specs.push(script_spec("unsaved", pace()));
+            specs.push(script_spec("unsaved", pace()));
+        }
+
+        let outage = Scenario::outage(seed);
+        Scenario {
+            nodes: 1,
+            specs,
+            faults: Faults {
+                until_ms: incident.at_ms + ms,
+                ..outage.faults
+            },
+            incident: Some(incident),
+            tick_ms: 1_000,
+            horizon_ms: 2_400_000,
+            ..outage
         }
     }
 }

@@ -42,6 +42,10 @@ pub enum PlantedBug {
     WaitsForDeadWorkers,
     /// A new worker leaves the programs of its predecessor running.
     KillsNoLeftovers,
+    /// A worker does not say how long its attempts have run.
+    HidesRunTimes,
+    /// The time in which a machine sleeps counts as time in which its attempts have run.
+    CountsSleep,
     /// The steps of a pipeline are submitted without their predecessors.
     ForgetsPredecessors,
     /// A repeated submission of a pipeline counts as a new one.
@@ -85,6 +89,8 @@ pub struct Faults {
     pub break_permille: u32,
     /// Links of workers that fall silent for up to 15 s.
     pub cut_permille: u32,
+    /// Tunnels that close the connection of a living worker, and are away for up to 15 s.
+    pub tunnel_permille: u32,
     /// The longest upload of one blob.
     pub upload_ms_max: u64,
     /// Messages between nodes that are lost. Equally many are doubled.
@@ -105,6 +111,7 @@ impl Faults {
         executor_kill_permille: 0,
         break_permille: 0,
         cut_permille: 0,
+        tunnel_permille: 0,
         upload_ms_max: 0,
         peer_lost_permille: 0,
         partition_permille: 0,
@@ -120,6 +127,7 @@ impl Faults {
         executor_kill_permille: 150,
         break_permille: 100,
         cut_permille: 10,
+        tunnel_permille: 0,
         upload_ms_max: 60,
         peer_lost_permille: 30,
         partition_permille: 100,

@@ -24,6 +24,8 @@ pub struct Worker {
     /// The smallest cache that a real worker can have: only the blobs of unacknowledged
     /// checkpoints.
     pub cache: BTreeSet<Digest>,
+    /// Until this time, the machine neither ticks nor trains.
+    pub sleeps_until: u64,
 }
 
 /// The executor of a slot.
@@ -62,6 +64,7 @@ impl Worker {
             slots: (0..slots).map(|_| Executor::default()).collect(),
             connection: None,
             cache: BTreeSet::new(),
+            sleeps_until: 0,
         }
     }
 

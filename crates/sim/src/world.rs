@@ -2,6 +2,7 @@
 
 mod blobs;
 mod clients;
+mod copies;
 mod costs;
 mod cuts;
 mod deployment;
@@ -18,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use self::blobs::Disk;
 use self::clients::Clients;
+use self::copies::Copies;
 use self::costs::Costs;
 use self::cuts::Cut;
 use self::deployment::Deployment;
@@ -68,6 +70,11 @@ pub struct Report {
     pub uploads_again: u32,
     /// Paused jobs in place that their owner has continued.
     pub continued_by_owner: u32,
+    /// The checked choices between two copies of a trial, by their winner.
+    pub first_copies_kept: u32,
+    pub replacements_kept: u32,
+    /// The attempts that are overruled at the end of the run.
+    pub overruled: u32,
     /// Reads by clients, if there are several nodes.
     pub reads: u32,
     pub attempts: u32,
@@ -102,6 +109,7 @@ pub(crate) struct World<'a> {
     /// By the index of the worker.
     cuts: Vec<Cut>,
     costs: Costs,
+    copies: Copies,
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
     next_worker: u64,
@@ -158,6 +166,7 @@ impl<'a> World<'a> {
             connections: BTreeMap::new(),
             cuts: vec![Cut::default(); scenario.workers as usize],
             costs: Costs::default(),
+            copies: Copies::default(),
             next_connection: 0,
             next_worker: 0,
             next_incarnation: 0,
@@ -273,7 +282,10 @@ impl<'a> World<'a> {
                     self.step_leader(node_index, Input::Tick)?;
                 }
                 for worker_index in 0..self.workers.len() {
-                    self.step_session(worker_index, SessionInput::Tick)?;
+                    let is_asleep = self.queue.now() < self.workers[worker_index].sleeps_until;
+                    if !is_asleep || self.has_bug(PlantedBug::CountsSleep) {
+                        self.step_session(worker_index, SessionInput::Tick)?;
+                    }
                 }
                 self.tick_deployment()?;
                 self.tick_retrainings()?;
@@ -284,6 +296,7 @@ impl<'a> World<'a> {
                 self.act_as_owner()?;
             }
             Event::StartIncident => self.start_incident()?,
+            Event::CheckChoice(choice) => self.check_choice(&choice)?,
             Event::CrashLeader => {
                 if let Some(leader) = self.leader() {
                     self.crash_node(leader);
@@ -356,6 +369,12 @@ impl<'a> World<'a> {
                 slot,
             } if self.workers[worker_index].id == worker => {
                 self.handle_executor(worker_index, slot, ExecutorEvent::Ready)?;
+            }
+            Event::Epoch { worker_index, .. }
+                if self.queue.now() < self.workers[worker_index].sleeps_until =>
+            {
+                self.queue
+                    .at(self.workers[worker_index].sleeps_until, event);
             }
             Event::Epoch {
                 worker_index,

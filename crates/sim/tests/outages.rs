@@ -1,6 +1,6 @@
-//! What silent links, dead workers and deleted blobs may cost: I13, I24, I25, I26 and I27.
+//! What silent links, dead workers and deleted blobs may cost: I13, I24 to I27, and I30.
 
-use bonfire_sim::{Faults, PlantedBug, Scenario, run, script_spec};
+use bonfire_sim::{Faults, PlantedBug, Scenario, run, scheduled_spec, script_spec};
 
 use crate::fleet::seeds;
 
@@ -18,6 +18,53 @@ fn an_incident_costs_no_more_than_the_manual_says() {
     assert!(reports.iter().any(|report| report.cuts > 0));
     assert!(reports.iter().any(|report| report.uploads_again > 0));
     assert!(reports.iter().any(|report| report.continued_by_owner > 0));
+}
+
+#[test]
+fn the_copy_that_is_ahead_wins() {
+    let reports: Vec<_> = seeds(40)
+        .map(|seed| run(&Scenario::returning_worker(seed)).unwrap_or_else(|v| panic!("{v}")))
+        .collect();
+    assert!(reports.iter().any(|report| report.first_copies_kept > 0));
+    assert!(reports.iter().any(|report| report.replacements_kept > 0));
+
+    for bug in [PlantedBug::HidesRunTimes, PlantedBug::CountsSleep] {
+        let planted = |seed| Scenario {
+            bug: Some(bug),
+            ..Scenario::returning_worker(seed)
+        };
+        let mut violations = (0..100).filter_map(|seed| run(&planted(seed)).err());
+        let is_found = violations.any(|found| found.what.starts_with("I30"));
+        assert!(is_found, "{bug:?} was not found");
+    }
+}
+
+#[test]
+fn searches_have_the_right_values_if_tunnels_keep_closing() {
+    let schedulers = ["none", "median", "asha, min: 1, max: 9, eta: 3", "auto"];
+    let mut overruled = 0;
+    for seed in seeds(24) {
+        // Slow trials that seldom save, so that a replacement has values but no checkpoint.
+        let spec = scheduled_spec(schedulers[seed as usize % 4], 6)
+            .replace("120ms", "3s")
+            .replace("every: 1 epoch", "every: 9 epochs");
+        let scenario = Scenario {
+            specs: vec![spec],
+            workers: 4,
+            slots: 3,
+            faults: Faults {
+                tunnel_permille: 40,
+                node_crash_permille: 0,
+                worker_crash_permille: 5,
+                executor_kill_permille: 10,
+                until_ms: 60_000,
+                ..Faults::ROUGH
+            },
+            ..Scenario::rough(seed)
+        };
+        overruled += run(&scenario).unwrap_or_else(|v| panic!("{v}")).overruled;
+    }
+    assert!(overruled > 0);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! Several events share one message, and differ in the fields that are set. `pb::Observed` carries
 //! all evaluations. `pb::Kept` carries stored artifacts, but also warnings, imported packages, seen
-//! files, and how a program counts epochs.
+//! files, counted steps, and how a program counts epochs.
 
 use bonfire_domain::AttemptId;
 use bonfire_domain::cluster::{
@@ -109,6 +109,11 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 listed_files: serde_json::to_string(&report).unwrap_or_default(),
                 ..pb::Kept::default()
             }),
+            WorkerEvent::Counted { id, count } => Event::Kept(pb::Kept {
+                attempt: Some(id.into()),
+                training_count: serde_json::to_string(&count).unwrap_or_default(),
+                ..pb::Kept::default()
+            }),
             WorkerEvent::Imported { id, packages } => Event::Kept(pb::Kept {
                 attempt: Some(id.into()),
                 packages,
@@ -193,6 +198,11 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
             Event::Kept(m) if !m.listed_files.is_empty() => WorkerEvent::ListedFiles {
                 id: attempt_id("kept.attempt", m.attempt)?,
                 report: serde_json::from_str(&truncate(m.listed_files, LISTED_FILES_BYTES_MAX))
+                    .unwrap_or_default(),
+            },
+            Event::Kept(m) if !m.training_count.is_empty() => WorkerEvent::Counted {
+                id: attempt_id("kept.attempt", m.attempt)?,
+                count: serde_json::from_str(&truncate(m.training_count, DETAIL_BYTES_MAX))
                     .unwrap_or_default(),
             },
             Event::Kept(m) if !m.packages.is_empty() => WorkerEvent::Imported {

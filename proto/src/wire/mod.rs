@@ -11,6 +11,7 @@ mod limits;
 mod loading;
 mod order;
 mod report;
+mod run;
 mod session;
 mod stacks;
 

@@ -292,6 +292,7 @@ impl From<WorkerStatus> for pb::WorkerStatus {
                 .collect(),
             disk_full: status.disk_full,
             disk_error: truncate(status.disk_error, DETAIL_BYTES_MAX),
+            runs: status.runs.into_iter().map(Into::into).collect(),
             unstarted: status.unstarted.into_iter().map(Into::into).collect(),
             waiting_for_disk: status
                 .waiting_for_disk
@@ -317,6 +318,7 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
         check_max("status.listening", m.listening.len(), RUNNING_MAX)?;
         check_max("status.gpus", m.gpus.len(), SLOTS_MAX)?;
         check_max("status.uploading", m.uploading.len(), RUNNING_MAX)?;
+        check_max("status.runs", m.runs.len(), RUNNING_MAX)?;
         check_max("status.unstarted", m.unstarted.len(), RUNNING_MAX)?;
         check_max(
             "status.waiting_for_disk",
@@ -338,6 +340,7 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
             health_conditions: super::health_condition::health_conditions(m.troubles)?,
             disk_full: m.disk_full,
             disk_error: text("status.disk_error", m.disk_error, DETAIL_BYTES_MAX)?,
+            runs: convert_all(m.runs)?,
             unstarted: attempt_ids("status.unstarted", m.unstarted)?,
             waiting_for_disk: attempt_ids("status.waiting_for_disk", m.waiting_for_disk)?,
             unreachable: convert_all(m.unreachable)?,

@@ -188,7 +188,9 @@ fn coordinators(addresses: Vec<String>) -> Result<Vec<String>, WireError> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use bonfire_domain::messages::order::{Activity, GpuLoad, Listening, Loading, Unreachable};
+    use bonfire_domain::messages::order::{
+        Activity, AttemptRun, GpuLoad, Listening, Loading, RunState, Unreachable,
+    };
     use bonfire_domain::messages::stacks::ProcessStack;
     use bonfire_domain::model::worker::SlotInfo;
     use bonfire_domain::{Attempt, AttemptId, SweepId, TrialId, WorkerId};
@@ -233,6 +235,14 @@ mod tests {
             disk_error: "/data: Read-only file system".into(),
             waiting_for_disk: vec![ID],
             unstarted: vec![ID],
+            runs: Vec::from(
+                [
+                    RunState::Running { ran_ms: 9 },
+                    RunState::Succeeded,
+                    RunState::Ending,
+                ]
+                .map(|state| AttemptRun { id: ID, state }),
+            ),
             uploading: vec![bonfire_domain::messages::order::Uploading {
                 id: ID,
                 left_bytes: 1 << 40,

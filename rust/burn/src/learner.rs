@@ -25,7 +25,7 @@ use self::kept::KeptModels;
 use self::metrics::TrialMetricLogger;
 pub use self::supervised::SupervisedTraining;
 use self::training::TrainingLoop;
-use crate::stage::{Stage, TrainingEnd};
+use crate::stage::{LengthUnit, Stage, TrainingEnd};
 
 /// Adds [`launch_trial`](LaunchTrial::launch_trial) to our [`SupervisedTraining`], and to burn's.
 ///
@@ -152,8 +152,9 @@ impl<M: LearnerModel> SupervisedLearningStrategy<M> for TrialStrategy {
         valid: ValidLoader<M>,
         _: usize,
     ) -> (M, SupervisedTrainingEventProcessor<M>) {
+        let is_last = !self.options.has_next_stage;
         let outcome =
-            Stage::begin(components.num_epochs, !self.options.has_next_stage).and_then(|stage| {
+            Stage::begin(components.num_epochs, LengthUnit::Epochs, is_last).and_then(|stage| {
                 let mut training = TrainingLoop {
                     stage,
                     components: &mut components,

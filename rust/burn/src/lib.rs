@@ -16,6 +16,7 @@
 //! A hand-written loop uses [`OwnLoop`]. For full control, use [`bonfire_trial`] with
 //! [`synchronize`] and [`gradients`].
 
+mod checksum;
 mod dataset;
 mod fingerprint;
 mod gradients;

@@ -1,9 +1,12 @@
 //! Makes a hand-written training loop a trial.
 
+mod copies;
+mod module;
 mod parts;
 mod running;
 mod step;
 
+use std::ops::RangeBounds;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -15,11 +18,12 @@ use burn::optim::GradientsParams;
 pub use self::parts::{IntoStatePart, StatePart, StateVariable};
 use self::running::{BatchOutcome, RunningLoop};
 use crate::loader::{self, LoaderHandle};
-use crate::stage::{Stage, TrainingEnd};
+use crate::stage::{LengthUnit, Stage, TrainingEnd};
 
 /// Gives a hand-written loop its epochs and batches, and saves and restores the variables in
 /// [`state!`](crate::state). The loop then has search, pauses and exact resume. With
-/// [`OwnLoop::average`], the loop also runs on several workers.
+/// [`OwnLoop::average`], the loop also runs on several workers. A loop without a loader begins with
+/// [`OwnLoop::steps`].
 ///
 /// ```no_run
 /// # use std::sync::Arc;
@@ -42,7 +46,8 @@ use crate::stage::{Stage, TrainingEnd};
 /// ```
 #[must_use]
 pub struct OwnLoop<'a, O> {
-    train: &'a dyn DataLoader<O>,
+    /// `None` in a loop of steps, where each step counts as an epoch.
+    train: Option<&'a dyn DataLoader<O>>,
     valid: Option<Arc<LoaderHandle>>,
     /// The program's number for its first epoch.
     first_epoch: usize,
@@ -59,15 +64,75 @@ enum LoopPhase<'a, O> {
     Ended(Position),
 }
 
+impl OwnLoop<'_, ()> {
+    /// A loop that counts steps, and makes its own batches. `steps` is a range, whose length
+    /// `train.epochs` replaces: to bonfire, each step is an epoch.
+    ///
+    /// ```no_run
+    /// # use burn::{nn::Linear, optim::{GradientsParams, ModuleOptimizer}, prelude::*};
+    /// use bonfire_burn::{OwnLoop, state};
+    ///
+    /// # fn example(mut model: Linear, mut optimizer: ModuleOptimizer, draw_batch: fn(u64) -> Tensor<2>,
+    /// #     validate: fn(&Linear) -> f32) -> bonfire_burn::Result<()> {
+    /// let mut run = OwnLoop::steps(1..=5_000);
+    /// while let Some(step) = run.next_step(state!(model, optimizer))? {
+    ///     let loss = model.forward(draw_batch(run.seed())).abs().mean();
+    ///     let gradients = GradientsParams::from_grads(loss.backward(), &model);
+    ///     let Some(gradients) = run.average(&model, gradients)? else { continue };
+    ///     model = optimizer.step(1e-3, model, gradients);
+    ///     if step % 250 == 0 {
+    ///         run.log([("valid.loss", validate(&model))])?;
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn steps(steps: impl Iterator<Item = usize> + RangeBounds<usize>) -> Self {
+        OwnLoop::with_range(None, steps)
+    }
+
+    /// The number of the next step. With several virtual shards, a number comes once for each shard
+    /// of this worker. The first call restores `state` if the trial continues, and later calls save
+    /// `state`.
+    ///
+    /// Ends the process if the trial is stopped. After the last step, only the first worker
+    /// returns.
+    pub fn next_step(&mut self, mut state: Vec<StatePart<'_>>) -> Result<Option<usize>> {
+        if self.train.is_some() {
+            return Err(Error::new(
+                "a loop with a loader has epochs: use next_epoch and next_batch, or begin with OwnLoop::steps",
+            ));
+        }
+        let end = match &mut self.phase {
+            LoopPhase::Ended(_) => return Ok(None),
+            LoopPhase::Running(running) => running.finish_pass(&state)?,
+            LoopPhase::New => self.start(LengthUnit::Steps, &mut state)?,
+        };
+        let running = self.running()?;
+        if let Some(end) = end {
+            running.seed_outside_steps();
+            return self.finish(end).map(|()| None);
+        }
+        let done = running.begin_pass(&state)?;
+        Ok(Some(self.first_epoch + done))
+    }
+}
+
 impl<'a, O> OwnLoop<'a, O> {
     /// `train` must come from [`DataLoaderBuilder`](crate::DataLoaderBuilder). `epochs` is a range,
     /// whose length `train.epochs` replaces.
     pub fn new(
         train: &'a Arc<dyn DataLoader<O>>,
-        mut epochs: impl Iterator<Item = usize> + std::ops::RangeBounds<usize>,
+        epochs: impl Iterator<Item = usize> + RangeBounds<usize>,
+    ) -> Self {
+        OwnLoop::with_range(Some(&**train), epochs)
+    }
+
+    fn with_range(
+        train: Option<&'a dyn DataLoader<O>>,
+        mut epochs: impl Iterator<Item = usize>,
     ) -> Self {
         OwnLoop {
-            train: &**train,
+            train,
             valid: None,
             epochs: epochs.size_hint().0,
             first_epoch: epochs.next().unwrap_or(0),
@@ -115,18 +180,7 @@ impl<'a, O> OwnLoop<'a, O> {
         let end = match &mut self.phase {
             LoopPhase::Ended(_) => return Ok(None),
             LoopPhase::Running(running) => running.finish_epoch(&state)?,
-            LoopPhase::New => {
-                let mut stage = Stage::begin(self.epochs, self.is_last_stage)?;
-                stage.valid = self.valid.take();
-                let mut running =
-                    RunningLoop::start(stage, self.train, self.files.clone(), &mut state)?;
-                let saved = &running.stage.state;
-                let end = running
-                    .stage
-                    .agree_on_end(saved.has_ended_early && saved.rows_done == 0)?;
-                self.phase = LoopPhase::Running(Box::new(running));
-                end
-            }
+            LoopPhase::New => self.start(LengthUnit::Epochs, &mut state)?,
         };
         let running = self.running()?;
         running.seed_outside_steps();
@@ -149,6 +203,52 @@ impl<'a, O> OwnLoop<'a, O> {
             BatchOutcome::EpochEnded => Ok(None),
             BatchOutcome::Stopped => self.finish(TrainingEnd::Stopped).map(|()| None),
         }
+    }
+
+    /// A seed for a generator of your own, such as one of `rand`, which a checkpoint cannot save.
+    /// Seed the generator anew in each step, and it draws the same numbers with and without a
+    /// restart.
+    ///
+    /// Each virtual shard has its own seed, as for drawing or augmenting its rows. Outside the
+    /// steps, this is [`OwnLoop::shared_seed`].
+    pub fn seed(&self) -> u64 {
+        match &self.phase {
+            LoopPhase::Running(running) => running.seed,
+            _ => self.shared_seed(),
+        }
+    }
+
+    /// Like [`OwnLoop::seed`], but the same for all shards and workers of a step. Use this seed for
+    /// numbers that change a variable in `state!`, such as noise on the weights.
+    pub fn shared_seed(&self) -> u64 {
+        match &self.phase {
+            LoopPhase::Running(running) => running.shared_seed,
+            _ => Trial::current().map_or(0, Trial::seed),
+        }
+    }
+
+    /// The mean of a value over all workers, so that they take the same decision, such as to lower
+    /// the learning rate. All workers must call this equally often.
+    ///
+    /// Within a step, call this before [`OwnLoop::average`], and use the result after that call.
+    /// The result is then the mean over all shards, weighted by their rows, and does not depend on
+    /// the number of workers. Outside the steps, each worker has the same weight.
+    ///
+    /// ```no_run
+    /// # use burn::{nn::Linear, optim::GradientsParams, prelude::*};
+    /// # fn example(mut run: bonfire_burn::OwnLoop<Tensor<2>>, mut model: Linear) -> bonfire_burn::Result<()> {
+    /// let mut sum = 0.0;
+    /// while let Some(batch) = run.next_batch(bonfire_burn::state!(model, sum))? {
+    ///     let loss = model.forward(batch).abs().mean();
+    ///     let mean_loss = run.mean(loss.clone().into_scalar::<f32>())?;
+    ///     let gradients = GradientsParams::from_grads(loss.backward(), &model);
+    ///     let Some(gradients) = run.average(&model, gradients)? else { continue };
+    ///     sum += mean_loss;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn mean(&mut self, value: impl Into<f64>) -> Result<f64> {
+        self.running()?.mean(value.into())
     }
 
     /// The number of the current batch in its epoch, from 0. Replaces `enumerate`.
@@ -193,30 +293,36 @@ impl<'a, O> OwnLoop<'a, O> {
             LoopPhase::New => return Err(not_running()),
             LoopPhase::Ended(at) => *at,
             LoopPhase::Running(running) => {
-                let state = &running.stage.state;
-                if state.lacks_train_metrics && state.awaits_validation() {
-                    metrics.retain(|(name, _)| !name.starts_with("train."));
-                }
-                let trial = running.stage.trial;
-                if trial.workers() > 1
-                    && running.has_sums
-                    && metrics.iter().any(|(name, _)| name.starts_with("train."))
-                {
-                    let text = "a sum in the loop has only the rows of the first worker, so train.* is too small if the sum is divided by the length of the dataset: count the rows in the loop too, and log the mean under another name, such as shard.loss";
-                    trial.warn("train-metric", text)?;
-                }
+                running.check_metrics(&mut metrics)?;
                 running.position_of_values()
             }
         };
         Trial::current()?.log(at, metrics)
     }
 
-    /// Makes this epoch the last one. Use this for early stopping, in place of `break`, so that the
-    /// epoch is saved and all workers end.
+    /// Makes this epoch the last one, or in a loop of steps this step. Use this for early stopping,
+    /// in place of `break`, so that the weights are saved and all workers end.
     pub fn end_early(&mut self) {
         if let LoopPhase::Running(running) = &mut self.phase {
             running.stage.state.has_ended_early = true;
         }
+    }
+
+    /// Restores `state` if the trial continues. Returns the end if nothing is left to train.
+    fn start(
+        &mut self,
+        unit: LengthUnit,
+        state: &mut [StatePart<'_>],
+    ) -> Result<Option<TrainingEnd>> {
+        let mut stage = Stage::begin(self.epochs, unit, self.is_last_stage)?;
+        stage.valid = self.valid.take();
+        let mut running = RunningLoop::start(stage, self.train, self.files.clone(), state)?;
+        let saved = &running.stage.state;
+        let end = running
+            .stage
+            .agree_on_end(saved.has_ended_early && saved.rows_done == 0)?;
+        self.phase = LoopPhase::Running(Box::new(running));
+        Ok(end)
     }
 
     fn running(&mut self) -> Result<&mut RunningLoop<'a, O>> {
@@ -242,15 +348,15 @@ impl<'a, O> OwnLoop<'a, O> {
 impl<O> Drop for OwnLoop<'_, O> {
     fn drop(&mut self) {
         if let LoopPhase::Running(running) = &self.phase
-            && running.stage.state.awaits_validation()
+            && running.has_unsaved_evaluation()
             && !std::thread::panicking()
         {
-            let text = "the program has left its loop, so its last epoch has no checkpoint: for early stopping, call OwnLoop::end_early in place of break";
+            let text = "the program has left its loop, so its last weights have no checkpoint: for early stopping, call OwnLoop::end_early in place of break";
             let _ = running.stage.trial.warn("left-loop", text);
         }
     }
 }
 
 fn not_running() -> Error {
-    Error::new("this call of OwnLoop belongs inside the loop over next_epoch")
+    Error::new("this call of OwnLoop belongs inside the loop over next_epoch or next_step")
 }

@@ -1,5 +1,5 @@
 //! What a Learner and a hand-written loop have in common: the workers, the position, checkpoints,
-//! and the check of the rows.
+//! and the checks of rows and weights.
 //!
 //! A stage is one training of a program. The trial's epochs and steps count on through all stages.
 
@@ -7,6 +7,7 @@ mod finished;
 mod rows;
 mod start;
 mod state;
+mod weights;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,7 +18,8 @@ use bonfire_trial::{Error, Group, Position, Result, Trial};
 use self::finished::{FinishedStages, OpenCheckpoint, StageStart};
 pub use self::rows::{ROWS_DIFFER, tolerance_on};
 pub use self::start::RemainingEpoch;
-pub use self::state::{FirstPass, MetricHistory, StateFile, TrainingState};
+pub use self::state::{FirstPass, MetricHistory, ModuleForm, StateFile, TrainingState};
+pub use self::weights::{VariableChecksum, WEIGHTS_DIFFER};
 use crate::loader::LoaderHandle;
 use crate::records::BoxedError;
 
@@ -35,12 +37,21 @@ pub enum TrainingEnd {
     Stopped,
 }
 
+/// What the length of a stage counts.
+#[derive(Clone, Copy, PartialEq)]
+pub enum LengthUnit {
+    Epochs,
+    /// The loop has no epochs. To the fleet, each step is an epoch.
+    Steps,
+}
+
 pub struct Stage {
     pub trial: &'static Trial,
     pub group: Group,
     pub state: TrainingState,
     /// The number of epochs of this stage.
     pub epochs: usize,
+    pub unit: LengthUnit,
     pub train: Option<Arc<LoaderHandle>>,
     pub valid: Option<Arc<LoaderHandle>>,
     /// Whether no further stage is announced.
@@ -49,11 +60,14 @@ pub struct Stage {
     finished: FinishedStages,
     last_checkpoint: Option<OpenCheckpoint>,
     saved_step: Option<u64>,
+    /// The last step for which [`Stage::note_weights`] was called.
+    noted_step: Option<u64>,
+    have_weights_differed: bool,
 }
 
 impl Stage {
     /// `epochs`: as the program has set them.
-    pub fn begin(epochs: usize, is_last: bool) -> Result<Stage> {
+    pub fn begin(epochs: usize, unit: LengthUnit, is_last: bool) -> Result<Stage> {
         let trial = Trial::current()?;
         let (finished, group) = match HANDOVER
             .lock()
@@ -75,6 +89,7 @@ impl Stage {
             group,
             state: TrainingState::default(),
             epochs,
+            unit,
             train: None,
             valid: None,
             is_last: is_last && !matches!(start, StageStart::Skipped(_)),
@@ -82,22 +97,37 @@ impl Stage {
             finished,
             last_checkpoint: None,
             saved_step: None,
+            noted_step: None,
+            have_weights_differed: false,
         };
         stage.follow_planned_epochs()?;
         Ok(stage)
     }
 
+    fn planned_epochs(&self) -> Option<usize> {
+        match self.unit {
+            LengthUnit::Epochs => self.trial.epochs(),
+            LengthUnit::Steps => self.trial.planned_steps(),
+        }
+    }
+
     /// The last stage gets the epochs that the earlier stages leave.
     fn follow_planned_epochs(&mut self) -> Result<()> {
-        let Some(planned) = self.trial.epochs().filter(|_| !self.is_skipped()) else {
+        let Some(planned) = self.planned_epochs() else {
             return Ok(());
         };
+        if self.is_skipped() {
+            return Ok(());
+        }
+
         let total = self.finished.epochs.saturating_add(self.epochs);
         if self.is_last && total != planned {
             let mut text = format!(
                 "the spec plans {planned} epochs, which replace the program's {total}. A schedule of the learning rate keeps its own length: make both numbers equal"
             );
-            if self.earlier_stages() == 0 {
+            if self.unit == LengthUnit::Steps {
+                text += ". In OwnLoop::steps, each step counts as an epoch";
+            } else if self.earlier_stages() == 0 {
                 text += &format!(". If another training follows, {MARK_STAGES}");
             }
             self.trial.warn("epochs", &text)?;
@@ -192,7 +222,7 @@ impl Stage {
     pub fn finish(mut self, end: TrainingEnd) -> Result<()> {
         let is_stopped = matches!(end, TrainingEnd::Stopped);
         let trial = self.trial;
-        let ends_trial = self.is_last && (trial.workers() > 1 || trial.epochs().is_some());
+        let ends_trial = self.is_last && (trial.workers() > 1 || self.planned_epochs().is_some());
         let group = Some(self.group).filter(|_| !is_stopped && !ends_trial);
         if is_stopped {
             trial.exit_stopped();

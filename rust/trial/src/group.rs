@@ -108,6 +108,13 @@ impl Group {
         }))
     }
 
+    /// Only for `bonfire-burn`: the values of each worker, in the order of the ranks.
+    #[doc(hidden)]
+    pub fn gather(&mut self, values: &[f64]) -> Result<Vec<Vec<f64>>> {
+        let all = self.exchange(|peers, tag| peers.all_gather(tag, values).map(Some))?;
+        Ok(all.unwrap_or_else(|| vec![values.to_vec()]))
+    }
+
     /// Gives all workers the values of the first worker, such as the initial weights. All workers
     /// must pass equally many values.
     ///

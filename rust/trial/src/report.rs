@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -103,6 +104,25 @@ impl Trial {
         lock(&self.schedule).is_due(at)
     }
 
+    /// Only for `bonfire-burn`: [`Trial::should_save`] for a loop in which each step counts as an
+    /// epoch. `unsaved_for`: the time since the last checkpoint.
+    #[doc(hidden)]
+    pub fn should_save_step(&self, at: Position, unsaved_for: Duration) -> bool {
+        self.note_followed("checkpoint.every");
+        // `bonfire init` and the rehearsal cannot wait minutes for a checkpoint to restart from.
+        (survey::is_watched() && at.step.is_power_of_two())
+            || lock(&self.schedule).is_due_without_epochs(at, unsaved_for)
+    }
+
+    /// Only for `bonfire-burn`: gives `bonfire init` and the rehearsal a checksum of the weights,
+    /// with which they compare a restarted run. `checksum` is only called for these two.
+    #[doc(hidden)]
+    pub fn note_weights(&self, at: Position, checksum: impl FnOnce() -> u64) {
+        if self.rank() == 0 && survey::is_watched() {
+            survey::note_checksum(at, checksum());
+        }
+    }
+
     /// Lets `write` fill an empty folder, which the worker then uploads in the background. Only the
     /// first checkpoint of a step counts. Does nothing by hand, or on further workers.
     ///
@@ -130,7 +150,9 @@ impl Trial {
         written.map_err(|e| Error::cannot("save the checkpoint of step", at.step, e))?;
         self.append(
             &json!({ "epoch": at.epoch, "step": at.step, "checkpoint": folder.to_string_lossy() }),
-        )
+        )?;
+        survey::pause_after_save(number);
+        Ok(())
     }
 
     /// Only for `bonfire-burn`: tells the worker that a fork trains with its new learning rate.

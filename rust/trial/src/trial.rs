@@ -36,7 +36,9 @@ pub struct Trial {
     workers: usize,
     virtual_shards: usize,
     seed: u64,
-    epochs: Option<usize>,
+    /// In epochs, or with `by_steps` in steps.
+    planned_length: Option<usize>,
+    by_steps: bool,
     resume: Option<PathBuf>,
     /// `SWEEP/NUMBER`.
     pub(crate) label: Option<String>,
@@ -130,18 +132,13 @@ impl Trial {
             );
         }
 
-        let epochs = if plan.by_steps {
-            None
-        } else {
-            plan.epochs.or(plan.until_epoch)
-        };
-
         Ok(Trial {
             rank: rank.unwrap_or(0),
             workers,
             virtual_shards: virtual_shards.map_or(workers, NonZeroUsize::get),
             seed: number_from_env("BONFIRE_SEED")?.unwrap_or(plan.seed()),
-            epochs,
+            planned_length: plan.epochs.or(plan.until_epoch),
+            by_steps: plan.by_steps,
             resume,
             label: plan.trial,
             is_in_place: plan.in_place,
@@ -224,7 +221,17 @@ impl Trial {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn epochs(&self) -> Option<usize> {
-        self.epochs
+        if self.by_steps {
+            None
+        } else {
+            self.planned_length
+        }
+    }
+
+    /// Only for `bonfire-burn`: the planned length of a loop in which each step counts as an epoch.
+    #[doc(hidden)]
+    pub fn planned_steps(&self) -> Option<usize> {
+        self.planned_length
     }
 
     /// The folder that [`Trial::save`] has filled, if the trial continues. By hand,

@@ -4,6 +4,7 @@ import hashlib
 import json
 import os
 import shutil
+import signal
 import subprocess
 from pathlib import Path
 from urllib.error import HTTPError
@@ -140,6 +141,39 @@ def test_one_becomes_three_and_lost_ones_are_replaced(tmp_path):
     with coordinators(tmp_path, tmp_path / "restored", count=1, more=["--anew"]) as one:
         assert weights(one.run, tmp_path) == expected
         one.run("dataset", "update", "towns")
+
+
+def test_replaced_coordinators_that_return_do_not_stay_a_second_fleet(three):
+    three.wait()
+    first, *others = three.ports
+    for port in three.ports:
+        three.kill(port)
+    whole_group, three.address = three.address, f"127.0.0.1:{first}"
+    three.start(first, "--anew")
+    wait_until(lambda: three.attempt("sweep", "list").returncode == 0, 60, details=three.logs)
+    three.address = whole_group
+
+    def logs():
+        return "".join(three.log_of(port).read_text() for port in others)
+
+    def return_and_stop(meanwhile):
+        refusals = logs().count("removed or replaced")
+        for port in others:
+            three.start(port)
+        meanwhile()
+        assert [three.processes[port].wait(60) for port in others] == [1, 1]
+        assert logs().count("removed or replaced") == refusals + 2
+
+    def elect_while_the_new_group_hangs():
+        wait_until(lambda: logs().count("this coordinator leads") > elections, 60, details=logs)
+        three.processes[first].send_signal(signal.SIGCONT)
+
+    elections = logs().count("this coordinator leads")
+    return_and_stop(meanwhile=lambda: None)
+    assert logs().count("this coordinator leads") == elections
+    three.processes[first].send_signal(signal.SIGSTOP)
+    return_and_stop(meanwhile=elect_while_the_new_group_hangs)
+    assert three.leader() == first
 
 
 def test_an_upload_that_only_the_leader_has_is_copied_before_it_is_used(three, tmp_path):

@@ -5,8 +5,9 @@ import signal
 import pytest
 
 from support.coordinators import coordinators
-from support.counting import CountingJob
+from support.counting import CountingJob, Job
 from support.fleet import Fleet
+from support.two_copies import FIRST_LOSSES, two_copies
 from support.waiting import wait_until
 
 
@@ -67,6 +68,58 @@ def test_a_stopped_worker_names_a_job_in_place_which_then_waits_for_its_owner(fl
     assert len(job.copies()) == 1
     assert "may overwrite" in fleet.attempt(*command.split()[1:]).stderr
     job.wait_for_second_copy()
+
+
+def test_only_the_owner_begins_a_paused_job_in_place_again(fleet):
+    operator = fleet.token
+    created = fleet.execute([fleet.binary, "token", "create", "ann", "--role", "user", "--data", fleet.data])
+    owner = fleet.token = created.stdout.strip()
+    job = CountingJob(fleet, "here", saves=False, workdir="here")
+    saving = CountingJob(fleet, "saving", workdir="here")
+    job.wait_for_progress()
+    saving.wait_for_progress()
+
+    def pause_and_resume(job):
+        fleet.run("sweep", "pause", job.sweep)
+        job.wait_for_state("paused")
+        return fleet.attempt("sweep", "resume", job.sweep).stderr
+
+    assert "stays paused" not in pause_and_resume(job)
+    job.wait_for_second_copy()
+
+    fleet.token = operator
+    assert "stays paused" not in pause_and_resume(saving)
+    assert min(saving.wait_for_second_copy()[1]) > 1
+    command = f"bonfire trial resume {job.name}"
+    assert command in pause_and_resume(job)
+    assert job.trial()["state"] == "paused"
+    assert "somebody other than its owner" in job.why()
+    assert len(job.copies()) == 2
+    fleet.token = owner
+    fleet.run(*command.split()[1:])
+    wait_until(lambda: len(job.copies()) == 3, 60, details=job.why)
+
+
+def test_the_first_copy_goes_on_after_its_tunnel_was_away(fleet, tmp_path):
+    fleet.end("one")
+    with two_copies(fleet) as (job, tunnel):
+        reads = ["sh", "-c", 'cat "$0/model.pt" >"$1"', "{inputs.made}", str(tmp_path / "input")]
+        follower = Job(fleet, "follower", inputs={"made": job.sweep}, command=reads)
+        tunnel.is_away = False
+        wait_until(lambda: "attempt 1 runs on first" in job.why(), 60, details=job.why)
+        assert "attempt 2 on second from step 0: overruled" in job.why()
+        (tmp_path / "end-first").touch()
+        wait_until(lambda: follower.trial().get("state") == "completed", 60, details=job.why)
+
+    assert (tmp_path / "input").read_text() == "first"
+    assert (job.trial()["value"], job.trial()["attempts"]) == (FIRST_LOSSES[-1], 2)
+    assert [point["value"] for point in fleet.json("trial", "metrics", job.name)] == FIRST_LOSSES
+    lines = [line["text"] for line in fleet.json("trial", "logs", job.name) if line["text"][-1:].isdigit()]
+    assert lines[-6:] == [f"first {step}" for step in range(1, 7)]
+    fleet.run("trial", "artifact", "get", job.name, ".", tmp_path / "files")
+    files = {str(file.relative_to(tmp_path / "files")): file.read_text() for file in tmp_path.glob("files/**/*.pt")}
+    assert files == {"model.pt": "first", "attempt-2/model.pt": "second"}
+    assert [warning["topic"] for warning in fleet.json("sweep", "show", job.sweep)["warnings"]] == ["first-copy-kept"]
 
 
 def test_a_worker_remembers_coordinators_that_it_was_not_given(tmp_path):

@@ -264,3 +264,16 @@ def test_another_version_of_burn_gets_one_error(tmp_path):
     )
     (project / "Cargo.toml").write_text((project / "Cargo.toml").read_text().replace("0.21.0", "0.22.1"))
     assert in_project(project, "cargo", "build", "--offline").returncode == 0
+
+
+@pytest.mark.parametrize("switches", ["", "forgotten", "steps improves forgotten"])
+def test_init_and_the_rehearsal_find_a_counter_outside_the_state(tmp_path, switches):
+    shutil.copy(needs.rust_programs() / "loops", tmp_path)
+    is_exact = "forgotten" not in switches
+    done = in_project(tmp_path, BONFIRE, "init", "--", "./loops", *switches.split())
+    assert ("differ from those of an undisturbed training" not in done.stdout) == is_exact, done.stdout + done.stderr
+    assert "not compared" not in done.stdout
+    if "steps" not in switches:
+        done = in_project(tmp_path, BONFIRE, "validate", "tune.yaml", "--rehearse", "-ojson")
+        checks = {check["name"]: check for check in json.loads(done.stdout)["checks"]}
+        assert checks["continues"]["passed"] is is_exact and "undisturbed" in checks["continues"]["seen"], checks

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -232,10 +233,10 @@ import argparse, os, random
 parser = argparse.ArgumentParser()
 parser.add_argument("--lr", type=float, default=0.1)
 parser.add_argument("--no-resume", action="store_true")
-if not parser.parse_args().no_resume and os.path.exists("state"): open("state").read()
-for epoch in range(3): print("val_loss", random.random()); open("state", "w").write("0.5")
+first = int(open("state").read()) if not parser.parse_args().no_resume and os.path.exists("state") else 0
+for epoch in range(first, 3): print("val_loss", random.random()); open("state", "w").write(str(epoch + 1))
 """)
-    assert (spec["command"][2:], spec["checkpoint"]["files"]) == ([], ["state"])
+    assert (spec["command"][2:], spec["checkpoint"]) == ([], {"files": ["state"]})
     assert "checkpoint" not in todo and "set a seed" in Path("tune.yaml").read_text()
 
 
@@ -310,3 +311,65 @@ for epoch in range((first or 0) + 1, 9):
     files = json.loads(failed["checkpoint"]["remedy"].partition(" to ")[2])
     files += re.findall(r'add "(.*?)" to checkpoint.files', failures("loss", files)["continues"]["seen"])[:1]
     assert files == ["runs/*/e*.pt", "last", "runs/*/config"] and failures("loss", files) == {}
+
+
+RESTARTED = """
+import argparse, json, os, time
+from torch.optim.optimizer import step
+parser = argparse.ArgumentParser()
+parser.add_argument("--resume", action="store_true")
+done, weight = json.load(open("last.pt")) if parser.parse_args().resume else (0, 1.0)
+for epoch in EPOCHS:
+    step(); step(); weight *= 0.9; time.sleep(0.1)
+    print(f"epoch {epoch} val_loss {weight}")
+    with open("last.pt", "w") as file: json.dump([epoch + 1, weight], file)
+"""
+
+
+@pytest.mark.parametrize(
+    ("epochs", "resumes", "doubt"),
+    [
+        ("range(done, 6)", True, None),
+        ("range(done, done + 6)", False, "whole length of 12 steps again"),
+        ("range(10**9)", False, "the epochs begin again"),
+        ("range(max(done - 1, 0), 6)", True, "14 instead of 12 steps"),
+    ],
+)
+def test_only_a_script_that_trains_the_rest_resumes_without_a_doubt(epochs, resumes, doubt):
+    spec, todo = init_script(RESTARTED.replace("EPOCHS", epochs))
+    assert spec["checkpoint"] == {"files": ["last.pt"]} | ({} if resumes else {"resume": False})
+    assert spec["command"][2:] == ["{resume?--resume}"] * resumes
+    assert doubt in todo if doubt else "restart" not in todo
+
+
+def test_resuming_stays_if_the_comparison_is_interrupted():
+    write({"train.py": RESTARTED.replace("EPOCHS", "range(done, 10**9)")})
+    command = [BONFIRE, "init", "--", sys.executable, "train.py"]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
+        assert any("comparing a restarted training" in line for line in process.stderr)
+        process.send_signal(signal.SIGINT)
+    text = Path("tune.yaml").read_text()
+    assert yaml.safe_load(text)["checkpoint"] == {"files": ["last.pt"]} and "{resume?--resume}" in text
+    assert re.search("OPEN: .* was not compared", text)
+
+
+def test_the_rehearsal_fails_a_script_that_trains_its_length_again_unless_it_never_resumes():
+    spec, _ = init_script(RESTARTED.replace("EPOCHS", "range(done, done + 6)"))
+    assert rehearse() == dict.fromkeys(["continues", "later_saves", "parameters"])
+    command = json.dumps([*spec["command"], "{resume?--resume}"])
+    assert rehearse("--set", "checkpoint.resume=true", "--set", f"command={command}")["continues"] is False
+
+
+def test_the_rehearsal_passes_a_script_that_saves_once_and_begins_with_equal_values():
+    script = """
+import os, sys
+from torch.optim.optimizer import step
+for epoch in range(3 if os.path.exists("best.pt") else 1, 7):
+    step(); print(f"epoch {epoch} loss {1 + float(sys.argv[1]) * (epoch > 4)}")
+    if epoch == 2: open("best.pt", "w").write("weights")
+"""
+    write({"train.py": script})
+    metrics = {name: name + r" (\S+)" for name in ["epoch", "loss"]}
+    settings = {"metrics": metrics, "checkpoint": {"files": ["best.pt"]}, "search": grid(rise=[1, 2])}
+    write_spec(Path(), command=[sys.executable, "train.py", "{rise}"], **settings)
+    assert rehearse() == {"later_saves": None}

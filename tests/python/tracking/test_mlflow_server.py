@@ -18,6 +18,7 @@ import pytest
 from support.fleet import Fleet
 from support.mlflow_servers import Gateway, check_sweep, gateway, mlflow_server, no_fault
 from support.paths import BONFIRE, ROOT
+from support.two_copies import FIRST_LOSSES, two_copies
 from support.waiting import wait_until
 
 # Reports 30 steps. While the file `hold` exists, it waits after step 10.
@@ -326,6 +327,26 @@ def test_external_trials_and_what_a_program_logs_through_mlflow_arrive(folder, m
             fleet.run("trial", "tell", asked["trial"], "--attempt", asked["attempt"], *report)
         wait_until_sent(fleet, sweep)
         check_sweep(fleet.json, mlflow, sweep)
+
+
+def test_a_first_copy_that_has_finished_while_it_was_lost_gets_a_run_with_only_its_values(tmp_path, mlflow):
+    def sent_losses(job):
+        run = mlflow.runs(job.sweep).get(job.name)
+        return [float(value) for key, _, _, value in mlflow.values(run) if key == "loss"] if run else []
+
+    fleet = Fleet(tmp_path / "data")
+    fleet.start_coordinator("--mlflow", mlflow.url)
+    try:
+        with two_copies(fleet) as (job, tunnel):
+            (tmp_path / "end-first").touch()
+            wait_until(lambda: 1 in sent_losses(job), 60)
+            tunnel.is_away = False
+            wait_until(lambda: fleet.json("sweep", "show", job.sweep)["state"] == "completed", 60, details=job.why)
+        wait_until_sent(fleet, job.sweep)
+        check_sweep(fleet.json, mlflow, job.sweep)
+        assert sent_losses(job) == FIRST_LOSSES
+    finally:
+        fleet.end("coordinator")
 
 
 def test_a_restored_fleet_sends_what_it_trains_again(folder, mlflow):

@@ -48,6 +48,7 @@ def built_by_spec(folder, name):
 def project(tmp_path_factory):
     folder = outside("burn", tmp_path_factory.mktemp("project"))
     shutil.copy(ROOT / "rust/variants/main.rs", folder / "src/bin/variants.rs")
+    shutil.copy(ROOT / "rust/variants/loops.rs", folder / "src/bin/loops.rs")
     build(folder)
     return folder
 
@@ -71,6 +72,17 @@ def test_four_machines_and_then_three_give_the_weights_of_a_run_by_hand(project,
     fleet.kill_frozen(trial)
     assert printed(fleet.complete(trial)) == printed(by_hand(tmp_path, [built["product"]], parameters, shards=4))
     assert 0 < fleet.starts(trial)[-1] < 42
+
+
+def test_a_loop_of_steps_loses_one_of_four_machines_and_keeps_its_best_model(project, fleet, tmp_path):
+    command, parameters = [project / "target/debug/loops", "steps"], {"epochs": 120, "model.channels": 1}
+    settings = {"resources": {"workers": {"min": 2, "max": 4}}, "checkpoint": {"every": "4 steps"}}
+    trial = fleet.submit(command, parameters, freezes=True, **settings)
+    fleet.kill_frozen(trial)
+    log, expected = fleet.complete(trial), by_hand(tmp_path, command, parameters, shards=4)
+    for name in ["checksum of the weights", "checksum of the best model"]:
+        assert printed(log, name) == printed(expected, name)
+    assert 0 < fleet.starts(trial)[-1] < 120 and fleet.ended(trial)["exact"]
 
 
 def test_each_of_four_machines_downloads_a_quarter(project, fleet, tmp_path):

@@ -1,4 +1,4 @@
-"""The bounds of the simulation (I24 to I26), with real processes and real TCP."""
+"""The bounds of the simulation (I24 to I26, and I30), with real processes and real TCP."""
 
 import time
 from datetime import datetime
@@ -115,6 +115,20 @@ def test_a_long_cut_costs_its_length_and_one_interval(fleet, jobs):
     check_undisturbed([jobs["here"], jobs["here-unsaved"]])
     if "here-group" in jobs:
         check_continues_alone(jobs["here-group"])
+
+
+def test_a_job_without_checkpoints_goes_on_after_a_long_cut(fleet):
+    fleet.start_worker("a", 1)
+    job = CountingJob(fleet, "unsaved", saves=False)
+    job.wait_for_progress()
+    fleet.start_worker("b", 1)
+    with fleet.cut(["a"]):
+        job.wait_for_second_copy()
+    wait_until(lambda: "attempt 1 runs on a" in job.why(), 60, details=job.why)
+    steps = max(job.copies()[0])
+    wait_until(lambda: max(job.copies()[0]) > steps + 30, 60, details=job.why)
+    first, second = job.copies()
+    assert max(first.values()) > max(second.values()) + 5
 
 
 def test_the_trials_of_a_dead_worker_start_again_within_ten_seconds(fleet, jobs):

@@ -81,7 +81,10 @@ fn tables(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> (String, bool) {
 
     let unit = unit(rows.iter().copied());
     first.push(column(unit, true, &|_, t| length(t, unit)));
-    first.push(column("state", false, &|_, t| state(t)));
+    first.push(column("state", false, &|_, t| match t.extra_training {
+        Some(_) => format!("{}, trained longer", state(t)),
+        None => state(t),
+    }));
     let mut tables = vec![first];
     let mut shared = Vec::new();
 

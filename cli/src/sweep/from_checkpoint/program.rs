@@ -40,6 +40,10 @@ pub(super) fn check(file: &SpecFile, path: &Path) -> Result<(), Error> {
         );
         return Err(failure.hint("put the checkpoint where the program looks for it"));
     }
+    if program.never_resumes {
+        let message = "is false, so the program would not get the checkpoint of --from-checkpoint: remove one of the two";
+        return Err(file.problems(vec![Problem::at_path("checkpoint.resume", message)]));
+    }
     if !file.spec.search.as_ref().is_none_or(has_one_known_trial) {
         let message = "a program's checkpoint does not say with which parameters it was trained: name them with \
                        --set 'search.start=[{ NAME: VALUE }]' --set search.limit.trials=1";
@@ -230,6 +234,7 @@ pub(super) async fn add_to(client: &Client, path: &Path, spec: &mut Spec) -> Res
         numerics: String::new(),
         exact: true,
         threads: None,
+        trained: None,
         metrics: Vec::new(),
         parts: Vec::new(),
     };

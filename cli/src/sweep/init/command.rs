@@ -1,7 +1,7 @@
 //! `init -- COMMAND`: runs a command in a copy of the project, and writes down what the run has
 //! shown and what is open.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bonfire_client::sweep::job;
 use bonfire_client::{Error, text};
@@ -10,10 +10,11 @@ use bonfire_launch::variables::{Variables, worker_variables};
 
 use super::cargo::CargoProgram;
 use super::copy::looks_secret;
+use super::objective::Objectives;
 use super::observe::Observer;
 use super::options::{self, Arguments};
 use super::page::{Page, list, quoted};
-use super::{objective, parameters, resume};
+use super::{parameters, resume, terminal};
 use crate::output::{note, warn_always};
 use crate::sweep::rehearse::ABSOLUTE_PATHS;
 use crate::sweep::survey::contents::Content;
@@ -34,6 +35,7 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
         "running the command until it has evaluated and saved twice, for at most {}; Ctrl-C ends it sooner, and leaves the options unchecked",
         text::seconds(limit.as_secs_f64())
     ));
+    let began = Instant::now();
     let first = observer
         .first_start(command, limit, has_shown_enough)
         .await
@@ -46,6 +48,12 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
     let mut page = Page::new(&job::name(command));
     if let Some(problem) = first.failure() {
         if objective.is_none_or(|objective| objective.readings.len() < 2) {
+            if terminal::is_needed(&mut observer, command, began.elapsed()).await {
+                let problem = format!(
+                    "the script needs a terminal, and trials have none. Without one, {problem}"
+                );
+                return Err(Error::failed(problem).hint("let the script run without a terminal: ask no questions, and take the width from shutil.get_terminal_size()"));
+            }
             return Err(Error::failed(problem).hint("make it run by hand first; like a trial, the copy has neither .git nor .env, and files beyond 512 MiB are read-only"));
         }
         page.todo(problem);
@@ -65,8 +73,15 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
         objective,
     };
     // This comes first, since it needs the files of the first start.
-    let restart = resume::check(&mut observer, &given, &saved).await;
+    let mut restart = resume::check(&mut observer, &given, &saved).await;
     let parameters = parameters::check(&mut observer, &given).await;
+    let mut objectives = Objectives::new(&found);
+    if objectives.has_unproven()
+        && let Some(varied) = parameters.vary(&mut observer, &given, &objectives).await
+    {
+        objectives.keep_results(&varied);
+    }
+    restart.compare(&mut observer, &given, &first).await;
 
     let mut arguments = Arguments::escaped(command);
     for one in &parameters.searched {
@@ -79,9 +94,7 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
     page.line(format!("command: {}", arguments.yaml()));
     observer.copy.describe(survey, &mut page);
     describe_variables(survey, &mut page);
-    if survey.own_saves == 0 {
-        restart.describe(&saved, &mut page);
-    }
+    restart.describe(&saved, survey.own_saves > 0, &mut page);
     if survey.gpus > 0 {
         page.line(format!("resources: {{ gpu: {} }}", survey.gpus));
     }
@@ -89,7 +102,7 @@ pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, E
         page.line(format!("parameter_file: {}", quoted(file)));
     }
     let saves = checkpoint.map_or(0, |one| one.saves);
-    objective::describe(&found, saves, &mut page);
+    objectives.describe(&found, saves, &mut page);
     if saves == 1 && first.status.is_some() && objective.is_some_and(|one| one.evaluations() > 1) {
         page.todo("the script has saved only once. If it saves its last weights and not its best ones, add value: last to the objective");
     }

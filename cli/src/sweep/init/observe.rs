@@ -3,9 +3,10 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,7 @@ use crate::connect::signals::{Signals, stop_token};
 use crate::output::note;
 use crate::sweep::rehearse::Scratch;
 use crate::sweep::survey::Survey;
+use crate::sweep::survey::tail::FileTail;
 
 const MARK: &str = "BONFIRE_SURVEY";
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -31,6 +33,8 @@ pub(super) struct Observer {
     pub copy: ProjectCopy,
     /// Further variables for the next start.
     pub variables: Vec<(&'static str, PathBuf)>,
+    /// Replaces the input and the output of the next starts.
+    pub terminal: Option<OwnedFd>,
     is_built: bool,
     deadline: Instant,
     scratch: Scratch,
@@ -69,6 +73,7 @@ impl Observer {
         Ok(Observer {
             copy,
             variables: Vec::new(),
+            terminal: None,
             is_built,
             deadline: Instant::now(),
             scratch,
@@ -119,6 +124,22 @@ impl Observer {
             .and_then(|()| ProjectCopy::make(self.copy.work.clone(), self.is_built));
         self.copy = copy.map_err(|error| format!("cannot copy this folder again: {error}"))?;
         Ok(())
+    }
+
+    /// Keeps the files of the starts so far for [`Observer::bring_back`], and leaves an empty copy.
+    pub fn set_aside(&self) -> io::Result<()> {
+        fs::rename(&self.copy.work, self.scratch.path.join("aside"))?;
+        fs::create_dir(&self.copy.work)
+    }
+
+    pub fn bring_back(&mut self) -> io::Result<()> {
+        self.variables.clear();
+        remove_all(&self.copy.work)?;
+        fs::rename(self.scratch.path.join("aside"), &self.copy.work)
+    }
+
+    pub fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
     }
 
     pub fn check_time(&self) -> Result<(), String> {
@@ -229,6 +250,12 @@ impl Observer {
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output);
+        if let Some(terminal) = &self.terminal {
+            child
+                .stdin(terminal.try_clone()?)
+                .stdout(terminal.try_clone()?)
+                .stderr(terminal.try_clone()?);
+        }
 
         // Half a run does not belong in the team's trackers.
         child.envs([
@@ -244,24 +271,5 @@ impl Observer {
             .env(MARK, scratch)
             .env("PWD", &work)
             .spawn()
-    }
-}
-
-/// A growing file, and the beginning of its last line.
-struct FileTail(File, Vec<u8>);
-
-impl FileTail {
-    fn open(path: &Path) -> io::Result<FileTail> {
-        Ok(FileTail(File::open(path)?, Vec::new()))
-    }
-
-    fn lines(&mut self) -> io::Result<Vec<u8>> {
-        self.0.read_to_end(&mut self.1)?;
-        let end = self
-            .1
-            .iter()
-            .rposition(|byte| *byte == b'\n')
-            .map_or(0, |at| at + 1);
-        Ok(self.1.drain(..end).collect())
     }
 }

@@ -6,35 +6,19 @@ use std::fs;
 
 use bonfire_domain::model::arguments::json_for_yaml;
 use bonfire_launch::parameter_file::ParameterFile;
-use serde_json::{Value, json};
+use serde_json::json;
 
+use super::candidates::{Parameter, candidates};
+use super::objective::{COMPARED_VALUES_MAX, Objectives, Varied};
 use super::observe::Observer;
 use super::options::{Arguments, FirstRun};
 use super::page::{Page, quoted};
 use crate::output::note;
-use crate::sweep::survey::names::Hyperparameter::{
-    self, Batch, Dropout, Lr, Momentum, WeightDecay,
-};
+use crate::sweep::survey::names::Hyperparameter::{self, Batch, Lr};
 use crate::sweep::survey::{Setting, Survey, Way};
 
 const TRIALS: u32 = 20;
-/// For each hyperparameter.
-const CANDIDATES_MAX: usize = 2;
-const UNTRIED_MAX: usize = 8;
-/// The first value may be from before the training.
-const COMPARED_VALUES_MAX: usize = 3;
-
-#[derive(Clone)]
-pub(super) struct Parameter<'a> {
-    pub setting: &'a Setting,
-    kind: Hyperparameter,
-    /// As YAML.
-    range: String,
-    value: Value,
-    /// The value for the second start.
-    other: Value,
-    evidence: String,
-}
+const UNTRIED_MAX: usize = 3;
 
 #[derive(Default)]
 pub(super) struct Parameters<'a> {
@@ -95,7 +79,9 @@ pub(super) async fn check<'a>(observer: &mut Observer, first: &FirstRun<'a>) -> 
             };
             match checked {
                 Ok(evidence) => {
-                    found.doubtful.retain(|other| other.kind != one.kind);
+                    found.doubtful.retain(|other| {
+                        other.kind != one.kind && other.setting.name != one.setting.name
+                    });
                     found.searched.push(Parameter { evidence, ..one });
                     break;
                 }
@@ -144,13 +130,33 @@ impl Checks<'_, '_> {
                 && survey.used(Batch) == first.used(Batch)
         };
 
+        // Other values would not show that a setting of any name is a learning rate.
+        let needs_rates = one.kind.rank(&one.setting.name).is_none();
+        let has_passed_warm_up = |survey: &Survey| {
+            one.kind != Lr
+                || first.rates.is_empty()
+                || survey.rates.has_reached_peak_of(&first.rates)
+        };
+
         let second = self
             .start(&[one], false, |survey| {
-                one.seen_in(first, survey).is_some() || has_same_batch(survey) || is_decided(survey)
+                one.seen_in(first, survey).is_some()
+                    || one.has_lowered_rates(first, survey)
+                    || has_same_batch(survey)
+                    || (has_passed_warm_up(survey) && (needs_rates || is_decided(survey)))
             })
             .await?;
         if let Some(seen) = one.seen_in(first, &second) {
             return Ok(seen);
+        }
+        if one.has_lowered_rates(first, &second) {
+            return Ok(format!("with {}, the optimiser had lower rates", one.other));
+        }
+        if needs_rates {
+            return Err(format!(
+                "with {}, the optimiser had no lower rates",
+                one.other
+            ));
         }
         if has_same_batch(&second) || !differs(&second) {
             return Err(format!("with {}, the training began as before", one.other));
@@ -237,106 +243,6 @@ impl Checks<'_, '_> {
     }
 }
 
-impl<'a> Parameter<'a> {
-    fn new(kind: Hyperparameter, setting: &'a Setting, value: f64) -> Option<Parameter<'a>> {
-        let times = |factor: f64| json!(format!("{:.2e}", value * factor).parse().unwrap_or(value));
-        let mut one = Parameter {
-            setting,
-            kind,
-            range: around(value),
-            value: json!(value),
-            other: times(0.3),
-            evidence: String::new(),
-        };
-
-        match kind {
-            Lr | WeightDecay => {}
-            Dropout if value < 1.0 => {
-                one.range = format!(
-                    "{{ min: 0.0, max: {:?} }}",
-                    (2.0 * value).min(0.6).max(value)
-                )
-            }
-            Momentum if value < 1.0 => {
-                one.range = format!(
-                    "{{ min: {:?}, max: {:?} }}",
-                    value.min(0.8),
-                    value.max(0.99)
-                );
-                one.other = times(0.9);
-            }
-            // A larger batch may not fit into the memory.
-            Batch if value >= 4.0 => {
-                one.value = json!(value as u64);
-                one.other = json!((value as u64).div_ceil(2));
-                one.range = format!("{{ values: [{}, {}] }}", one.other, one.value);
-            }
-            _ => return None,
-        }
-
-        (value > 0.0).then_some(one)
-    }
-
-    /// The evidence, if the second training has worked with the other value.
-    fn seen_in(&self, first: &Survey, second: &Survey) -> Option<String> {
-        let used = second.used(self.kind);
-        (used != first.used(self.kind) && used.contains(&self.other.as_f64()?))
-            .then(|| format!("a start with {} has trained with that value", self.other))
-    }
-}
-
-/// The likeliest first: a setting whose value the training has worked with.
-fn candidates<'a>(kind: Hyperparameter, first: &FirstRun<'a>) -> Vec<Parameter<'a>> {
-    let used = first.survey.used(kind);
-    let ranked = first
-        .settings
-        .iter()
-        .filter(|one| one.way != Way::Switch)
-        .filter_map(|setting| {
-            let own = setting
-                .value
-                .as_f64()
-                .or_else(|| setting.value.as_str()?.parse().ok());
-            let is_used = own.is_some_and(|value| used.contains(&value));
-            // An option without a value leaves the rate to a file.
-            let value = own.or_else(|| {
-                used.last()
-                    .copied()
-                    .filter(|_| kind == Lr && setting.way == Way::Option)
-            })?;
-            Some((
-                (
-                    !is_used,
-                    setting.way,
-                    !first.names_section_of(setting),
-                    kind.rank(&setting.name)?,
-                    setting.name.len(),
-                ),
-                Parameter::new(kind, setting, value)?,
-            ))
-        });
-    let mut ranked: Vec<_> = ranked.collect();
-    ranked.sort_by_key(|(rank, _)| *rank);
-
-    ranked
-        .into_iter()
-        .map(|(_, one)| one)
-        .take(CANDIDATES_MAX)
-        .collect()
-}
-
-fn around(value: f64) -> String {
-    format!(
-        "{{ min: {:.1e}, max: {:.1e}, log: true }}",
-        value / 10.0,
-        if value < 1.0 {
-            (value * 10.0).min(1.0)
-        } else {
-            value * 2.0
-        }
-    )
-}
-
 impl Parameters<'_> {
     pub fn file(&self) -> Option<&String> {
         self.searched
@@ -345,12 +251,42 @@ impl Parameters<'_> {
             .map(|one| &one.setting.flags[0])
     }
 
+    /// Starts with another value of one parameter, to see which numbers change with the weights.
+    pub async fn vary(
+        &self,
+        observer: &mut Observer,
+        first: &FirstRun<'_>,
+        objectives: &Objectives<'_>,
+    ) -> Option<Varied> {
+        // The batch size also changes counters, and only a trial passes values to `configure`.
+        let one = self
+            .searched
+            .iter()
+            .find(|one| one.kind != Batch && one.setting.way != Way::Configure)?;
+        let factor = one.other.as_f64()? / one.value.as_f64()?;
+        let mut checks = Checks {
+            observer,
+            first,
+            is_repeatable: None,
+        };
+
+        let is_enough = |survey: &Survey| objectives.are_decided_by(survey, factor);
+        let survey = checks.start(&[one], false, is_enough).await.ok()?;
+        Some(Varied { survey, factor })
+    }
+
     /// Continues `search`.
     pub fn describe(&self, first: &FirstRun<'_>, page: &mut Page) {
         let off = if self.searched.is_empty() { "# " } else { "" };
         let has_rate = self.searched.iter().any(|one| one.kind == Lr);
         if !has_rate {
             page.todo("no option for the learning rate was seen to change the training. Choose the parameters, and pass each in command, as in \"--lr={lr}\"");
+        }
+
+        let mut searched = self.searched.iter();
+        if let Some(one) = searched.find(|one| one.is_start_of_warm_up(first.survey)) {
+            let name = &one.setting.name;
+            page.todo(format!("the learning rate only begins at {name}, and then rises. If another option sets its peak, search that option"));
         }
 
         page.line(format!(
@@ -373,17 +309,23 @@ impl Parameters<'_> {
         let mut untried: Vec<_> = first
             .settings
             .iter()
-            .filter(|one| !has_rate && !is_known(one))
+            .filter(|one| !is_known(one))
             .filter_map(|setting| {
                 let value = setting
                     .value
                     .as_f64()
                     .filter(|value| value.fract() != 0.0)?;
-                let is_rate = first.survey.used(Lr).contains(&value);
+                let is_rate = first.survey.rates.has(value);
+                // Beside a searched rate, only the other rates of its schedule are of interest.
+                let is_of_schedule = (is_rate && !first.survey.rates.is_peak(value))
+                    || (setting.way == Way::Option && Lr.rank(&setting.name).is_some());
+                if has_rate && !is_of_schedule {
+                    return None;
+                }
                 let evidence = format!(
                     "not tried; it was {value}{}",
                     if is_rate {
-                        ", like the optimiser's learning rate"
+                        ", like a learning rate of the optimiser"
                     } else {
                         ""
                     }

@@ -1,11 +1,12 @@
-//! Finds out how a script continues, by starting the script again with a checkpoint, and writes
-//! `checkpoint.files`.
+//! Finds out whether and how a script continues, by starting the script again with a checkpoint,
+//! and writes `checkpoint`.
 
 use std::fs::{self, File, FileTimes};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::SystemTime;
 
+use super::compare;
 use super::observe::{Observed, Observer};
 use super::options::{Arguments, FirstRun, item_yaml};
 use super::page::{Page, list};
@@ -13,6 +14,7 @@ use crate::output::note;
 use crate::sweep::survey::checkpoints::{Series, likeliest, pattern_of, patterns};
 use crate::sweep::survey::contents::Content;
 use crate::sweep::survey::names::{has_word, position_in};
+use crate::sweep::survey::restart::{NAME_THE_STATE, SAVE_THE_POSITION, Verdict};
 use crate::sweep::survey::{Setting, Survey, Way};
 
 const NAMES: &str = "resumefromcheckpoint resumefrom resumecheckpoint resumeckpt resumepath resume ckptpath loadcheckpoint restore restorefrom continuefrom autoresume checkpoint ckpt load";
@@ -30,11 +32,19 @@ pub(super) struct Restart<'a> {
     /// read.
     read: Option<&'a Series>,
     further: Vec<String>,
-    doubt: Option<String>,
+    /// The command of the restart that has read the checkpoint, and the optimiser steps behind that
+    /// checkpoint.
+    command: Vec<String>,
+    restored: Option<u64>,
     /// A comment for each option that has not worked.
     tried: Vec<String>,
+    /// Whether all restarts were tried, and none has loaded the checkpoint.
+    loads_nothing: bool,
+    /// How a restart compares with an undisturbed training, or why that is unknown.
+    verdict: Option<Result<Verdict, String>>,
 }
 
+/// Finds the option with which the script reads its checkpoint. [`Restart::compare`] must follow.
 pub(super) async fn check<'a>(
     observer: &mut Observer,
     first: &FirstRun<'a>,
@@ -49,7 +59,7 @@ pub(super) async fn check<'a>(
     // checkpoints.
     for option in options(first).into_iter().map(Some).chain([None]) {
         let Some(path) = checkpoint_to_try(series, first.survey) else {
-            break;
+            return restart;
         };
 
         let mut arguments = Arguments::new(first.command);
@@ -91,25 +101,34 @@ Some(failure) => Err(format!("after reading {}, {failure}", read.pattern)),
             });
         match started {
             Ok((read, second)) => {
-                let has_state = second
-                    .first_step
-                    .as_ref()
-                    .is_some_and(|step| step.has_state);
-                let is_unclear = option.as_ref().is_some_and(|(_, item)| {
-                    !has_word(&item.concat().replace("{resume", ""), WORDS)
-                });
-                restart.doubt = (is_unclear && !has_state).then(|| format!("with {shown}, the script reads its checkpoint, but may load only the weights: the rehearsal shows whether its epochs go on"));
+                if let Err(error) = observer.set_aside() {
+                    restart.verdict = Some(Err(error.to_string()));
+                }
                 return Restart {
                     option,
                     read: Some(read),
                     further: further_patterns(read, first.survey, &second),
+                    command: arguments.words(),
+                    restored: steps_behind(read, first.survey, &second),
                     ..restart
                 };
             }
             Err(problem) => restart.tried.push(format!("{shown}: {problem}")),
         }
     }
+    restart.loads_nothing = observer.check_time().is_ok();
     restart
+}
+
+/// The optimiser steps behind the checkpoint that `second` has read. `None` if a restart has read
+/// several checkpoints, or the time of the save is unknown.
+fn steps_behind(checkpoint: &Series, first: &Survey, second: &Survey) -> Option<u64> {
+    let read = first.written.iter().filter(|(path, file)| {
+        file.is_announced && checkpoint.has(path) && second.read.contains(*path)
+    });
+    let mut steps = read.filter_map(|(_, file)| file.steps.last().copied());
+    let behind = steps.next()?;
+    (behind > 0 && steps.all(|other| other == behind)).then_some(behind)
 }
 
 /// The newest checkpoint may be cut short, or leave nothing to train. So the one before is taken.
@@ -259,13 +278,72 @@ fn options<'a>(first: &FirstRun<'a>) -> Vec<ResumeOption<'a>> {
 }
 
 impl Restart<'_> {
+    /// Takes the time that the other checks have left.
+    pub async fn compare(
+        &mut self,
+        observer: &mut Observer,
+        first: &FirstRun<'_>,
+        first_start: &Observed,
+    ) {
+        if !first.survey.checksums.is_empty() {
+            self.verdict = Some(compare::burn_program(observer, first).await);
+        } else if self.read.is_some() && self.verdict.is_none() {
+            let compared =
+                compare::script(observer, first, first_start, &self.command, self.restored);
+            self.verdict = Some(compared.await);
+        }
+    }
+
+    /// Whether a trial should rather begin from nothing than from its checkpoint.
+    fn never_resumes(&self) -> bool {
+        self.loads_nothing || matches!(self.verdict, Some(Ok(Verdict::BeginsAgain(_))))
+    }
+
+    fn shown_option(&self) -> Option<String> {
+        self.option.as_ref().map(|(_, item)| item_yaml(item))
+    }
+
     pub fn add_to(&self, arguments: &mut Arguments) {
-        if let Some((setting, item)) = &self.option {
+        if let Some((setting, item)) = &self.option
+            && !self.never_resumes()
+        {
             arguments.add(setting, item.clone());
         }
     }
 
-    pub fn describe(&self, saved: &[Series], page: &mut Page) {
+    /// `has_own_saves`: whether the program saves through bonfire, and so needs no `checkpoint`.
+    pub fn describe(&self, saved: &[Series], has_own_saves: bool, page: &mut Page) {
+        if !has_own_saves {
+            self.describe_files(saved, page);
+        }
+        match &self.verdict {
+            None | Some(Ok(Verdict::Continues(_))) => {}
+            Some(Ok(Verdict::BeginsAgain(seen))) if !has_own_saves => {
+                let option = self.shown_option().map(|shown| format!(", and add {shown} to command"));
+                page.todo(format!(
+                    "{seen}. So an interrupted trial begins from nothing, and no scheduler can pause it. To do better, {SAVE_THE_POSITION}. Then remove resume: false{}",
+                    option.unwrap_or_default()
+                ));
+            }
+            Some(Ok(Verdict::BeginsAgain(seen) | Verdict::OtherWeights(seen))) => {
+                page.todo(format!("{seen}: {NAME_THE_STATE}"));
+            }
+            Some(Ok(Verdict::Unclear(seen))) => page.todo(seen),
+            Some(Err(reason)) if has_own_saves => page.todo(format!(
+                "a restart was not compared with an undisturbed training ({reason}): the rehearsal compares their weights"
+            )),
+            Some(Err(reason)) => page.todo(format!(
+                "the script reads its checkpoint, but may then train its whole length again: a restart was not compared with an undisturbed training ({reason}). Rehearse with a short training, or add resume: false to checkpoint"
+            )),
+        }
+    }
+
+    fn describe_files(&self, saved: &[Series], page: &mut Page) {
+        let resume = if self.never_resumes() {
+            ", resume: false"
+        } else {
+            ""
+        };
         let first = self.read.or(likeliest(saved));
         let mut chosen = first
             .map(|first| patterns(first, saved))
@@ -294,14 +372,14 @@ impl Restart<'_> {
                     None => first.content < Content::Tensors || !others.is_empty(),
                 };
                 if is_open && !is_certain { page.todo("choose the checkpoint: the run has not shown which file has the weights"); }
-                page.seen(format!("checkpoint: {{ files: {} }}", list(&chosen)), &first.describe());
+                page.seen(format!("checkpoint: {{ files: {}{resume} }}", list(&chosen)), &first.describe());
             }
         }
 
         for other in others {
             page.seen(
                 format!(
-                    "# checkpoint: {{ files: {} }}",
+                    "# checkpoint: {{ files: {}{resume} }}",
                     list(patterns(other, saved))
                 ),
                 &other.describe(),
@@ -309,12 +387,15 @@ impl Restart<'_> {
         }
 
         if first.is_some() && self.read.is_none() {
-            page.todo("no restart has continued from the checkpoint. Add to command what makes the script continue, such as [--resume, \"{resume}\"], or write \"{resume}\" as a value in parameter_file");
+            let add = "add to command what makes the script continue, such as [--resume, \"{resume}\"], or write \"{resume}\" as a value in parameter_file";
+            page.todo(if self.loads_nothing {
+                format!("no restart has continued from the checkpoint. So an interrupted trial begins from nothing, and no scheduler can pause it. To do better, {add}. Then remove resume: false")
+            } else {
+                format!("no restart has continued from the checkpoint: {add}")
+            });
             self.tried
                 .iter()
                 .for_each(|tried| page.comment("", &format!("with {tried}")));
         }
-
-        self.doubt.iter().for_each(|doubt| page.todo(doubt));
     }
 }

@@ -4,14 +4,15 @@
 use std::collections::BTreeMap;
 
 use bonfire_domain::glob;
+use bonfire_domain::model::training_count::TrainingCount;
 use bonfire_domain::spec::Spec;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::sweep::survey::checkpoints::{Series, likeliest, patterns};
 use crate::sweep::survey::contents::Content;
 use crate::sweep::survey::metrics::{Metric, candidates, fold_doubt, logged};
 use crate::sweep::survey::names::Hyperparameter;
+use crate::sweep::survey::restart::{Comparison, Run, first_difference};
 use crate::sweep::survey::{Survey, Way};
 
 /// One start of the program.
@@ -20,11 +21,12 @@ pub(super) struct Start {
     pub parameters: BTreeMap<String, Value>,
     pub attempts: usize,
     pub from_step: u64,
+    /// With the training behind its checkpoint. Only whole if the start is complete.
+    pub trained: Option<TrainingCount>,
     /// Of the objective.
     pub values: Vec<f64>,
     /// The steps and the values of its checkpoints.
     pub saved: BTreeMap<u64, Option<f64>>,
-    pub notes: Vec<OptimizerStepNote>,
     /// Set if the trial has ended by itself, with the reason of a failure.
     pub end: Option<Result<(), String>>,
     pub is_late: bool,
@@ -33,12 +35,142 @@ pub(super) struct Start {
     pub written: Vec<Series>,
 }
 
-/// From the first optimiser step of a start, or the first one after a save.
-#[derive(Deserialize)]
-pub(super) struct OptimizerStepNote {
-    pub is_first: bool,
-    pub weights: Vec<f64>,
-    pub rates: Vec<f64>,
+/// All starts of a rehearsal.
+#[derive(Default)]
+pub(super) struct Starts {
+    pub first: Start,
+    pub restart: Option<Restart>,
+    /// A trial with other parameters.
+    pub other: Option<Start>,
+    /// Only made if a check needs it, and the first start is not complete.
+    pub undisturbed: Option<Start>,
+}
+
+pub(super) struct Restart {
+    /// The start that was killed, if that is not the first one.
+    pub killed: Option<Start>,
+    pub second: Start,
+}
+
+impl Start {
+    pub fn is_complete(&self) -> bool {
+        self.end == Some(Ok(()))
+    }
+
+    /// Whether a checkpoint has a value, or enough have come to show that none will have one.
+    pub fn is_saved(&self, spec: &Spec) -> bool {
+        let counts = |value: &Option<f64>| value.is_some() || !spec.has_objective();
+        self.saved.values().any(counts) || self.saved.len().min(self.values.len()) >= 4
+    }
+
+    pub fn has_other_values_than(&self, other: &Start) -> bool {
+        let mut pairs = self.values.iter().zip(&other.values);
+        pairs.any(|(own, other)| own.total_cmp(other).is_ne())
+    }
+
+    /// The weights differ at once, while a metric such as mAP may be 0 for many epochs.
+    pub fn has_other_weights_than(&self, other: &Start) -> bool {
+        let mut pairs = self.survey.weights.iter().zip(&other.survey.weights);
+        pairs.any(|(own, other)| own.steps == other.steps && own.numbers != other.numbers)
+            || first_difference(&self.survey, &other.survey).is_some()
+    }
+
+    fn differs_from(&self, other: &Start) -> bool {
+        self.has_other_values_than(other) || self.has_other_weights_than(other)
+    }
+
+    /// The optimiser steps, or else the evaluations, behind the checkpoint of a complete start.
+    fn restored(&self) -> Option<u64> {
+        let trained = self.trained?;
+        match self.survey.first_step {
+            Some(_) => trained.steps?.checked_sub(self.survey.steps),
+            None => trained.evaluations.checked_sub(self.values.len() as u64),
+        }
+    }
+
+    fn run(&self) -> Run<'_> {
+        Run {
+            survey: &self.survey,
+            values: &self.values,
+            is_complete: self.is_complete(),
+        }
+    }
+}
+
+impl Starts {
+    /// The longest training with the first parameters and without a kill.
+    pub fn reference(&self) -> &Start {
+        let is_longer = |start: &&Start| {
+            start.parameters == self.first.parameters
+                && (start.is_complete() || start.values.len() >= self.first.values.len())
+        };
+        self.undisturbed
+            .as_ref()
+            .filter(is_longer)
+            .unwrap_or(&self.first)
+    }
+
+    pub fn killed(&self) -> &Start {
+        let further = self.restart.as_ref().and_then(|one| one.killed.as_ref());
+        further.unwrap_or(&self.first)
+    }
+
+    /// `undisturbed`: a training with the first parameters.
+    pub fn comparison<'a>(&'a self, undisturbed: &'a Start) -> Option<Comparison<'a>> {
+        let restart = self.restart.as_ref()?;
+        Some(compare(self.killed(), &restart.second, Some(undisturbed)))
+    }
+
+    pub fn needs_undisturbed(&self, spec: &Spec) -> bool {
+        self.first.end.is_none() && !self.is_settled_by(spec, &self.first)
+    }
+
+    /// Whether no check would gain from more of this undisturbed training.
+    pub fn is_settled_by(&self, spec: &Spec, undisturbed: &Start) -> bool {
+        let is_restart_open = self
+            .comparison(undisturbed)
+            .is_some_and(|both| both.is_restart_comparable() && both.verdict().is_none());
+        let is_effect_open = self.other.as_ref().is_some_and(|other| {
+            let has_more = other.is_complete() || other.values.len() > undisturbed.values.len();
+            has_more
+                && !other.values.is_empty()
+                && !is_effect_known(spec, &self.first, other)
+                && !other.differs_from(undisturbed)
+        });
+        !is_restart_open && !is_effect_open
+    }
+}
+
+pub(super) fn compare<'a>(
+    killed: &'a Start,
+    second: &'a Start,
+    undisturbed: Option<&'a Start>,
+) -> Comparison<'a> {
+    Comparison {
+        killed: killed.run(),
+        restored: second.restored(),
+        restarted: second.run(),
+        undisturbed: undisturbed.map(Start::run),
+    }
+}
+
+/// Whether a trial with other parameters has shown that they matter, or that they get lost.
+pub(super) fn is_effect_known(spec: &Spec, first: &Start, other: &Start) -> bool {
+    !other.values.is_empty()
+        && (other.differs_from(first)
+            || ignores_rate(first, other)
+            || lost_parameter(spec, first, other).is_some())
+}
+
+/// Without a seed, values differ anyway. A warm-up may begin with the same rate in all trials, but
+/// then that rate changes.
+pub(super) fn ignores_rate(first: &Start, other: &Start) -> bool {
+    let samples = &first.survey.weights;
+    let mut all = samples.iter().chain(&other.survey.weights);
+    changed(first, other).any(|name| Hyperparameter::Lr.rank(name).is_some())
+        && samples.len() > 1
+        && !other.survey.weights.is_empty()
+        && all.all(|sample| sample.rates == samples[0].rates)
 }
 
 /// Why the objective may not be the result of a whole evaluation.

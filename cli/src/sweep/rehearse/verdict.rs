@@ -1,32 +1,32 @@
 //! What the starts of a rehearsal say about a spec. No I/O.
 
 use bonfire_client::text;
+use bonfire_domain::search::Goal;
 use bonfire_domain::spec::Spec;
 use bonfire_domain::view::{SEVERAL_MODELS, WarningDocument};
 use serde::Serialize;
 
-use super::evidence::{self, OptimizerStepNote, Start};
-use crate::sweep::survey::names::Hyperparameter;
+use super::evidence::{self, Start, Starts};
+use crate::sweep::survey::restart::{Comparison, NAME_THE_STATE, Verdict};
 
 const MORE_TIME: &str = "raise --time-limit, or let the script evaluate and save sooner. If it has done both, correct metrics and checkpoint.files";
-const LOAD: &str = "pass the checkpoint, as in [--resume, \"{resume}\"] or as the value \"{resume}\" in parameter_file, and let the script load its weights, its optimiser and its epoch";
+const LOAD: &str = "pass the checkpoint, as in [--resume, \"{resume}\"] or as the value \"{resume}\" in parameter_file, and let the script load its weights, its optimiser and its epoch, and end where an undisturbed training ends. Or set checkpoint.resume to false, so that a restart begins from nothing";
 const WHOLE: &str = "choose a number that the script reports once for each whole validation; bonfire init -- COMMAND lists the candidates";
 const SAVE: &str = "let the script save, and name its files in checkpoint.files";
 const FORWARD: &str =
     "put the option before the script's plain arguments, and let a shell script pass \"$@\" on";
 const PASS: &str = "pass each parameter, as in \"--lr={lr}\" or with parameter_file, and check that the script does not overwrite it";
 
-/// From this checkpoint on, a worker can tell a script that begins anew from one that evaluates its
-/// checkpoint again.
-pub(super) const SAVES_TO_TELL: usize = 3;
-
 #[derive(Serialize)]
 pub(super) struct Check {
     name: &'static str,
     #[serde(skip)]
     pub title: &'static str,
-    /// `None` if it does not apply, or an earlier check has failed.
+    /// `None` if it does not apply, an earlier check has failed, or it is open.
     pub passed: Option<bool>,
+    /// Whether the check has run, and has neither passed nor failed.
+    #[serde(skip)]
+    pub is_open: bool,
     pub seen: String,
     pub remedy: Option<String>,
 }
@@ -35,24 +35,12 @@ enum Finding {
     Passed(String),
     Failed(String, &'static str),
     Skipped(&'static str),
+    Open(String),
 }
 
-use Finding::{Failed, Passed, Skipped};
+use Finding::{Failed, Open, Passed, Skipped};
 
 impl Start {
-    pub fn differs_from(&self, other: &Start) -> bool {
-        self.values
-            .iter()
-            .zip(&other.values)
-            .any(|(own, other)| own.total_cmp(other).is_ne())
-    }
-
-    pub fn has_moved(&self) -> bool {
-        self.values
-            .windows(2)
-            .any(|two| two[0].total_cmp(&two[1]).is_ne())
-    }
-
     /// A failure of the program, or the time limit, explains best why something is missing.
     fn lacks(&self, what: &str, remedy: &'static str) -> Finding {
         match &self.end {
@@ -92,14 +80,9 @@ impl Start {
     }
 }
 
-/// `second`: the start after the kill. `other`: a trial with other parameters.
-pub(super) fn judge(
-    spec: &Spec,
-    first: &Start,
-    second: Option<&Start>,
-    other: Option<&Start>,
-    warnings: &[WarningDocument],
-) -> Vec<Check> {
+pub(super) fn judge(spec: &Spec, starts: &Starts, warnings: &[WarningDocument]) -> Vec<Check> {
+    let first = &starts.first;
+    let second = starts.restart.as_ref().map(|restart| &restart.second);
     let metric = &spec.objective.metric;
     let warned = |topic: &str| {
         warnings
@@ -127,31 +110,26 @@ pub(super) fn judge(
         evidence::lack_of_weights(spec, first)
             .map_or_else(|| first.saves(needs_value, SAVE), |seen| Failed(seen, SAVE))
     };
-    let continues = match (second, warned("begins-anew")) {
+    let comparison = starts.comparison(starts.reference());
+    let continues = match (second.zip(comparison), warned("begins-anew")) {
         _ if !matches!(checkpoint, Passed(_)) => Skipped("there is no such checkpoint"),
-        (None, _)
-            if first.values.len() == 1
-                && first.saved.len() >= SAVES_TO_TELL
-                && first.end == Some(Ok(())) =>
-        {
-            Skipped(
-                "the objective only comes at the end; to test a restart, rehearse with --set search.objective.metric=NAME and a metric of each epoch",
-            )
+        _ if spec.never_resumes() => {
+            Skipped("with checkpoint.resume: false, a restart begins from nothing")
         }
         (None, _) => first.lacks(
             "the program ended before it could be killed",
-            "let it save at least four times, over some seconds",
+            "let it save some seconds before its end, or set checkpoint.resume to false",
         ),
         (Some(_), Some(text)) => Failed(text, LOAD),
-        (Some(second), None) => continues(first, second),
+        (Some((second, comparison)), None) => continues(starts, second, &comparison),
     };
-    let later = match second.filter(|_| matches!(continues, Passed(_))) {
-        Some(second) => second.saves(
-            needs_value,
-            "let checkpoint.files also match the path to which the script saves after a restart",
-        ),
-        None => Skipped("the script has not continued"),
+    let later = match second {
+        Some(second) if matches!(continues, Passed(_) | Open(_)) => {
+            later_saves(spec, starts, second, needs_value)
+        }
+        _ => Skipped("the script has not continued"),
     };
+    let other = starts.other.as_ref();
     let parameters = match (
         other.filter(|other| other.attempts > 0 && other.parameters != first.parameters),
         warned("unused-parameter"),
@@ -159,11 +137,7 @@ pub(super) fn judge(
         (_, Some(text)) => Failed(text, PASS),
         (Some(other), None) => match evidence::lost_parameter(spec, first, other) {
             Some(seen) => Failed(seen, FORWARD),
-            None => differs(
-                first,
-                other,
-                other.has_moved() || second.is_some_and(|second| second.differs_from(first)),
-            ),
+            None => differs(starts, other),
         },
         (None, None) => Skipped("there are no two trials to compare"),
     };
@@ -179,6 +153,7 @@ pub(super) fn judge(
         ),
     ];
     all.map(|(name, title, finding)| {
+        let is_open = matches!(finding, Open(_));
         let (passed, seen, remedy) = match finding {
             Passed(seen) => (Some(true), seen, None),
             Failed(seen, remedy) => {
@@ -187,11 +162,13 @@ pub(super) fn judge(
                 (Some(false), seen, exact.or_else(|| Some(remedy.to_owned())))
             }
             Skipped(reason) => (None, reason.to_owned(), None),
+            Open(seen) => (None, seen, None),
         };
         Check {
             name,
             title,
             passed,
+            is_open,
             seen,
             remedy,
         }
@@ -200,7 +177,7 @@ pub(super) fn judge(
     .collect()
 }
 
-fn continues(first: &Start, second: &Start) -> Finding {
+fn continues(starts: &Starts, second: &Start, comparison: &Comparison<'_>) -> Finding {
     if second.has_failed() && second.survey.has_refused_pickle() {
         return Failed(
             "torch.load refuses the checkpoint".to_owned(),
@@ -209,7 +186,7 @@ fn continues(first: &Start, second: &Start) -> Finding {
     }
 
     // A further attempt has fallen back to an earlier checkpoint.
-    if second.has_failed() || second.attempts > first.attempts + 1 {
+    if second.has_failed() || second.attempts > starts.killed().attempts + 1 {
         return second.lacks("the script has failed on its newest checkpoint", "correct the option that resumes, or add what the script misses to checkpoint.files or env");
     }
 
@@ -220,120 +197,81 @@ fn continues(first: &Start, second: &Start) -> Finding {
         );
     }
 
-    let distance = |one: &OptimizerStepNote, other: &OptimizerStepNote| {
-        one.weights
-            .iter()
-            .zip(&other.weights)
-            .map(|(a, b)| (a - b).abs())
-            .sum::<f64>()
+    let weights = match comparison.distance_from_saved_weights() {
+        Some(0.0) => ", with the saved weights",
+        Some(_) => ", with nearly the saved weights",
+        None => "",
     };
-
-    let from = format!("from step {}", second.from_step);
-    if let (Some((initial, saved)), Some(resumed)) =
-        (first.notes.split_first(), second.notes.first())
-    {
-        // How far the restart is from a saved state, as a share of the way from the initial weights
-        // to that state. Scripts may save fewer digits, or a moving average.
-        let comparable = saved.iter().filter(|saved| {
-            saved.weights.len() == resumed.weights.len() && distance(initial, saved) > 0.0
-        });
-        match comparable
-            .map(|saved| distance(resumed, saved) / distance(initial, saved))
-            .min_by(f64::total_cmp)
-        {
-            Some(0.0) => return Passed(format!("{from}, with the saved weights")),
-            Some(..0.9) => return Passed(format!("{from}, with nearly the saved weights")),
-            Some(_) => {
-                return Failed(
-                    "after the restart, the optimiser does not have the saved weights".to_owned(),
-                    LOAD,
-                );
-            }
-            None => {}
-        }
+    let from = format!("from step {}{weights}", second.from_step);
+    match (comparison.verdict(), &starts.undisturbed) {
+        (Some(Verdict::Continues(seen)), _) => Passed(format!("{from}; {seen}")),
+        (Some(Verdict::BeginsAgain(seen)), _) => Failed(seen, LOAD),
+        (Some(Verdict::OtherWeights(seen)), _) => Failed(seen, NAME_THE_STATE),
+        (Some(Verdict::Unclear(seen)), _) => Open(seen),
+        (None, Some(undisturbed)) if undisturbed.has_failed() => undisturbed.lacks(
+            "the undisturbed training has failed",
+            "make the script run to its end by hand first",
+        ),
+        (None, _) => Open(format!(
+            "it goes on {from}, but the time was too short to compare it with an undisturbed training. Raise --time-limit, or shorten the training with --set"
+        )),
     }
-
-    if !second.values.is_empty() && !second.differs_from(first) {
-        return Failed(
-            "after the restart, the values of the first epochs come again".to_owned(),
-            LOAD,
-        );
-    }
-
-    // Without a seed, a script that begins anew only comes near its first value. That shows if the
-    // curve has had one direction.
-    if let ([initial, next, _, ..], [resumed, ..]) = (&first.values[..], &second.values[..])
-        && (first.values.is_sorted() || first.values.iter().rev().is_sorted())
-        && (resumed - initial).abs() < (next - initial).abs() / 2.0
-    {
-        return Failed(
-            format!(
-                "after the restart, the value is {}, nearly as in the first epoch",
-                text::number(*resumed)
-            ),
-            LOAD,
-        );
-    }
-
-    if first.saved.len() < SAVES_TO_TELL {
-        return Failed("its weights were not seen, and its values cannot show that before the third checkpoint".to_owned(), MORE_TIME);
-    }
-
-    Passed(format!(
-        "{from}, to judge by its values; its weights were not seen"
-    ))
 }
 
-/// `moves_later`: whether a later start has shown that the objective is no constant.
-fn differs(first: &Start, other: &Start, moves_later: bool) -> Finding {
+fn later_saves(spec: &Spec, starts: &Starts, second: &Start, needs_value: bool) -> Finding {
+    let best = |start: &Start| {
+        let sign = if spec.objective.goal == Goal::Maximize {
+            1.0
+        } else {
+            -1.0
+        };
+        let values = start.values.iter();
+        values.fold(f64::NEG_INFINITY, |best, value| best.max(sign * value))
+    };
+    // A script that keeps only its best weights has had nothing to save.
+    let reference = starts.reference();
+    let saves_seldom = reference.saved.len() < reference.values.len();
+    if second.saved.is_empty() && saves_seldom && best(second) <= best(starts.killed()) {
+        return Skipped("no better value has come after the restart");
+    }
+    second.saves(
+        needs_value,
+        "let checkpoint.files also match the path to which the script saves after a restart",
+    )
+}
+
+fn differs(starts: &Starts, other: &Start) -> Finding {
     let shown = text::parameters(&other.parameters);
-    let is_rate = |name: &str| Hyperparameter::Lr.rank(name).is_some();
-    let has_new_rate = other
-        .parameters
-        .iter()
-        .any(|(name, value)| is_rate(name) && first.parameters.get(name) != Some(value));
-
-    // Without a seed, values differ anyway. A warm-up may begin with the same rate in all trials,
-    // but then that rate changes.
-    let is_constant = first.notes.len() > 1
-        && first
-            .notes
-            .iter()
-            .chain(&other.notes)
-            .all(|note| note.rates == first.notes[0].rates);
-
-    match other.values.last() {
-        None => other.lacks(
+    let reference = starts.reference();
+    let Some(value) = other.values.last() else {
+        return other.lacks(
             &format!("{shown} has given no value"),
             "narrow the ranges in search.parameters to what the script can train",
-        ),
-        Some(_) if has_new_rate && is_constant && !other.notes.is_empty() => Failed(
+        );
+    };
+
+    let same = format!(
+        "{shown} gives the same values as {}",
+        text::parameters(&reference.parameters)
+    );
+    if evidence::ignores_rate(&starts.first, other) {
+        Failed(
             format!("with {shown}, the optimiser has the same learning rate as before"),
             PASS,
-        ),
-        Some(value) if other.differs_from(first) => {
-            Passed(format!("{shown} gives {}", text::number(*value)))
-        }
-        // A metric such as mAP can be 0 in all the epochs that the first start has trained.
-        Some(_)
-            if !first.has_moved()
-                && moves_later
-                && first
-                    .notes
-                    .first()
-                    .zip(other.notes.first())
-                    .is_some_and(|(a, b)| a.rates != b.rates) =>
-        {
-            Passed(format!(
-                "{shown} gives the optimiser another learning rate; the objective only moves later"
-            ))
-        }
-        Some(_) => Failed(
-            format!(
-                "{shown} gives the same values as {}",
-                text::parameters(&first.parameters)
-            ),
-            PASS,
-        ),
+        )
+    } else if other.has_other_values_than(reference) {
+        Passed(format!("{shown} gives {}", text::number(*value)))
+    } else if other.has_other_weights_than(reference) {
+        Passed(format!(
+            "{shown} gives other weights, though no other value yet"
+        ))
+    } else if !other.is_complete() || !reference.is_complete() {
+        Open(format!(
+            "{same} so far. Raise --time-limit to compare more epochs"
+        ))
+    } else if other.values.len() == reference.values.len() {
+        Failed(same, PASS)
+    } else {
+        Passed(format!("{shown} gives another number of epochs"))
     }
 }

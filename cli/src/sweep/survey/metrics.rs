@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bonfire_client::text;
 
 use super::names::{has_word, words};
-use super::{Survey, printed};
+use super::{Survey, improvements, printed};
 
 pub(super) const VALIDATION: &str = "val valid validation validate eval evaluation dev";
 const TO_MINIMIZE: &str = "nll perplexity ppl error err mse rmse mae wer cer fid bpc";
@@ -16,7 +16,7 @@ const NO_MEASURES: &str = "best time runtime second sec scale lr";
 const EPOCHS: &str = "epoch ep";
 const STEPS: &str = "step iter iteration";
 /// So many candidates get a checked pattern.
-pub const SHOWN_MAX: usize = 10;
+pub const CHECKED_MAX: usize = 10;
 
 #[derive(Clone, Default)]
 pub struct Metric {
@@ -30,6 +30,10 @@ pub struct Metric {
     /// Why a value may not be the result of a whole evaluation.
     pub doubt: Option<String>,
     pub may_be_validation: bool,
+    /// Set if the script saves exactly when this value improves.
+    pub goal_by_saves: Option<&'static str>,
+    /// Whether it comes far more often than another candidate, as the value of a batch does.
+    pub is_frequent: bool,
 }
 
 /// One value of a metric. `line` and `column` are 0 for a logged value.
@@ -79,14 +83,20 @@ impl Metric {
         self.readings.iter().map(|one| one.value).collect()
     }
 
-    /// Without a known name, the way that the values have gone is taken as the better way.
+    /// The goal, if the saves or the name show it.
+    pub fn known_goal(&self) -> Option<&'static str> {
+        self.goal_by_saves.or_else(|| goal_by_name(&self.name))
+    }
+
+    /// Without a known goal, the way that the values have gone is taken as the better way.
     pub fn goal(&self) -> &'static str {
         let values = self.values();
-        goal_by_name(&self.name).unwrap_or(if values.last() > values.first() {
-            "maximize"
-        } else {
-            "minimize"
-        })
+        self.known_goal()
+            .unwrap_or(if values.last() > values.first() {
+                "maximize"
+            } else {
+                "minimize"
+            })
     }
 
     pub fn evaluations(&self) -> usize {
@@ -135,11 +145,13 @@ impl Metric {
             .is_some_and(|last| has_word(last, wanted))
     }
 
-    /// False for settings, times and counters.
+    /// False for settings, times, sizes and counters.
     pub fn is_measure(&self) -> bool {
         let changes = self.changes();
         let is_whole = changes.iter().all(|value| value.fract() == 0.0);
-        let varies = changes.len() > 1 && !(is_whole && changes.is_sorted());
+        // The widths of layers differ too, but come without an optimiser step between them.
+        let varies =
+            changes.len() > 1 && self.evaluations() > 1 && !(is_whole && counts_up(&changes));
         !has_word(&self.name, NO_MEASURES)
             && ((varies && !self.is_called(EPOCHS) && !self.is_called(STEPS))
                 || goal_by_name(&self.name).is_some())
@@ -164,6 +176,7 @@ impl Metric {
         let is_named = self.is_named_validation();
         let kind = (
             self.is_measure(),
+            self.goal_by_saves.is_some(),
             self.may_be_validation && (is_quality || is_named),
             self.doubt.is_none(),
             self.readings.len() > 1,
@@ -174,12 +187,27 @@ impl Metric {
             kind,
             !is("train training step batch"),
             !is("test"),
+            !self.is_frequent,
             !self.channel.is_empty(),
             self.channel == "bonfire",
             is("loss") && is_named,
             Reverse(self.name.len()),
         )
     }
+}
+
+/// Whether the values only rise, or begin again with the first one, as the batches of a further
+/// epoch do.
+fn counts_up(values: &[f64]) -> bool {
+    values.len() > 1
+        && values
+            .windows(2)
+            .all(|two| two[0] < two[1] || two[1].total_cmp(&values[0]).is_eq())
+}
+
+/// Allows for a further evaluation before the training, or after it.
+fn is_far_more(count: usize, other: usize) -> bool {
+    count > other * 3 / 2 + 1
 }
 
 pub fn logged(survey: &Survey) -> impl Iterator<Item = Metric> {
@@ -232,7 +260,7 @@ pub fn candidates(survey: &Survey) -> Vec<Metric> {
         let is_in_step = one.readings.len() > 1
             && evaluations.is_none_or(|count| {
                 if is_quality {
-                    one.evaluations() <= count * 3 / 2 + 1
+                    !is_far_more(one.evaluations(), count)
                 } else {
                     one.doubt.is_none()
                         && one.evaluations().abs_diff(count) <= 1
@@ -243,12 +271,24 @@ pub fn candidates(survey: &Survey) -> Vec<Metric> {
             || (is_in_step && !has_twin && !has_word(&one.name, "train training"));
     }
 
+    let saves = improvements::saves(survey);
+    let rarest = all
+        .iter()
+        .filter(|one| one.may_be_validation)
+        .map(Metric::evaluations)
+        .filter(|count| *count > 1)
+        .min();
+    for one in all.iter_mut().filter(|one| one.is_measure()) {
+        one.goal_by_saves = improvements::goal_by_saves(one, &saves, survey);
+        one.is_frequent = rarest.is_some_and(|count| is_far_more(one.evaluations(), count));
+    }
+
     all.sort_by_cached_key(|one| Reverse(one.rank()));
     let mut names = BTreeSet::from(["epoch", "step", "checkpoint", "shard"].map(str::to_owned));
     for (number, one) in all
         .iter_mut()
         .enumerate()
-        .take(SHOWN_MAX)
+        .take(CHECKED_MAX)
         .filter(|(_, one)| one.channel.is_empty() && one.is_measure())
     {
         if !printed::narrow(survey, one) {
@@ -306,20 +346,12 @@ pub fn positions(all: &[Metric], objective: &Metric, saves: usize) -> Vec<Metric
                 .all(|two| (two[1] - two[0] - 1.0).abs() < 1e-9)
     };
 
-    // The epochs of a further fold begin with the first one again.
-    let counts_up = |values: Vec<f64>| {
-        values.len() > 1
-            && values
-                .windows(2)
-                .all(|two| two[0] < two[1] || two[1].total_cmp(&values[0]).is_eq())
-    };
-
     let counters = || {
         all.iter().filter(|one| {
             one.channel.is_empty()
                 && one.readings[0].line <= first_line
                 && goal_by_name(&one.name).is_none()
-                && counts_up(one.changes())
+                && counts_up(&one.changes())
         })
     };
 

@@ -29,9 +29,9 @@ static COUNTER: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"([A-Za-z]*)[ :=(\[]*\b([0-9]+) */ *([0-9]+)(/[0-9]+| [0-9]{2}:[0-9]{2})?")
         .expect("the expression is constant")
 });
-/// A word, a number or a sign.
+/// A word, a number, a progress bar or a sign.
 static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r"[A-Za-z][\w@]*|(-?[0-9][0-9.]*(?:e[-+]?[0-9]+)?)|\S")
+    Regex::new(r"[A-Za-z][\w@]*|(-?[0-9][0-9.]*(?:e[-+]?[0-9]+)?)|([^\w\s]{5,})|\S")
         .expect("the expression is constant")
 });
 /// What follows a time or a size.
@@ -134,6 +134,8 @@ pub(super) fn narrow(survey: &Survey, metric: &mut Metric) -> bool {
         .map(|token| {
             if token.get(1).is_some() {
                 r"[-+\d.e]+".to_owned()
+            } else if token.get(2).is_some() {
+                r"\W+?".to_owned()
             } else {
                 escape(&token[0])
             }
@@ -191,7 +193,15 @@ fn labelled(line: &str) -> impl Iterator<Item = Found> {
         };
         let is_part =
             |word: &&str| has_word(word, VALIDATION) || has_word(word, "test train training best");
-        let part = earlier().rfind(is_part).filter(|_| !is_part(&label));
+        // In `Train Loss: 1 Vali Loss: 2`, the first word belongs only to the first number.
+        let has_sibling = label
+            .rsplit_once(' ')
+            .is_some_and(|(_, noun)| earlier().any(|word| word == noun));
+        let part = if is_part(&label) || has_sibling {
+            None
+        } else {
+            earlier().rfind(is_part)
+        };
         let context = part
             .or_else(|| earlier().find(|word| word.len() >= 4))
             .filter(|_| !has_word(label, "epoch"));

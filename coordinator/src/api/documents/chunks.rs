@@ -251,7 +251,15 @@ pub(super) async fn find_series(
     context: &Context,
     trials: Vec<TrialId>,
 ) -> Result<Vec<Series>, DocumentError> {
-    context.tracker.find(trials).await.map_err(failed)
+    let read = context
+        .app
+        .read_local(move |view| (view.cluster.overruled_attempts(&trials), trials));
+    let (overruled, trials) = read.await?;
+    context
+        .tracker
+        .find(trials, overruled)
+        .await
+        .map_err(failed)
 }
 
 /// Prepares to read the metrics of a trial. The metrics of external trials are in the replicated

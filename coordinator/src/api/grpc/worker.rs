@@ -415,7 +415,7 @@ async fn receive_reports(
         };
         batch.trial = context.restore_mark.trial(batch.trial);
 
-        let durable = match is_current(&context, &batch).await {
+        let durable = match may_count(&context, &batch).await {
             Ok(true) => {
                 forward_progress(&context, &batch).await;
                 match context.tracker.report(batch).await {
@@ -464,24 +464,26 @@ async fn forward_progress(context: &Context, batch: &ReportBatch) {
     }
 }
 
-/// Whether the batch belongs to the current attempt of the trial.
-async fn is_current(context: &Context, batch: &ReportBatch) -> Result<bool, Status> {
-    let trial = batch.trial;
-    let attempts = context.app.attempts();
-    let latest = match attempts.latest(trial) {
-        Some(latest) => Some(latest),
-        None => {
-            let read = context
-                .app
-                .read(move |view| view.cluster.trial(trial).map(|t| t.attempt));
-            let latest = read.await?;
-            if let Some(latest) = latest {
-                attempts.set_started(trial, latest);
-            }
-            latest
-        }
+/// Whether the batch belongs to the current attempt of the trial, or to an attempt that may become
+/// current again. A lost worker that returns sends its reports before the leader has decided that.
+async fn may_count(context: &Context, batch: &ReportBatch) -> Result<bool, Status> {
+    let id = AttemptId {
+        trial: batch.trial,
+        attempt: batch.attempt.without_member(),
     };
-    Ok(latest == Some(batch.attempt.without_member()))
+    let attempts = context.app.attempts().clone();
+    if attempts.latest(id.trial) == Some(id.attempt) {
+        return Ok(true);
+    }
+
+    let read = context.app.read(move |view| {
+        let Some(trial) = view.cluster.trial(id.trial) else {
+            return false;
+        };
+        attempts.set_started(id.trial, trial.attempt);
+        trial.attempt == id.attempt || view.cluster.can_reinstate(id)
+    });
+    Ok(read.await?)
 }
 
 /// Sends acknowledgements in the order of the batches. If a batch cannot be stored, the stream

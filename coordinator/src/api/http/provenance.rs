@@ -141,10 +141,11 @@ async fn provenance(
     path: TrialPath,
 ) -> Result<Json<Provenance>, Response> {
     let selected = SelectedTrial::from_path(&context, path, true).await?;
+    let overruled = selected.sweep.overruled_attempts(selected.id.number);
     // An error is ignored, because the provenance is still useful without the metrics.
     let series = context
         .tracker
-        .find(vec![selected.id])
+        .find(vec![selected.id], overruled)
         .await
         .unwrap_or_default();
 

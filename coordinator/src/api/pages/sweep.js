@@ -131,6 +131,12 @@ function importanceCard({ parameters, refusal }) {
   return card("Importance of parameters", refusal ? empty(refusal) : grid("Importance", columns, parameters));
 }
 
+function reasonOf({ reason, extra_training: extra }) {
+  if (!extra) return reason;
+  const mark = `trained longer after a restart: ${extra.trained} ${extra.unit}s instead of ${extra.expected}`;
+  return reason ? `${mark}; ${reason}` : mark;
+}
+
 function trialsCard(sweep, names, coloured, valueName) {
   const { metric, goal } = sweep.objective;
   const begun = sweep.trials.filter((trial) => trial.epochs > 0 || trial.steps !== undefined);
@@ -145,7 +151,7 @@ function trialsCard(sweep, names, coloured, valueName) {
     { name: countsSteps ? "Steps" : "Epochs", get: (trial) => (countsSteps ? trial.steps : trial.epochs), descends: true },
     ...names.map((one) => ({ id: `params.${one}`, name: one, class: "params", get: (trial) => trial.parameters[one] })),
     { name: "Worker", get: (trial) => trial.worker },
-    { name: "Reason", get: (trial) => trial.reason },
+    { name: "Reason", get: reasonOf },
   ];
   const chosen = chosenIds();
   const options = {

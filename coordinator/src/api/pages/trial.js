@@ -161,7 +161,8 @@ export function trialPage(sweepName, wanted) {
       ["Forked from", trial.parent && trialLink(trial.parent.split("@")[0], trial.parent)],
       ["Repeats", sweep.tags.repeat_of && trialLink(sweep.tags.repeat_of)],
       ["Registered as", versions?.length > 0 && versions],
-      ["Exact", !trial.exact && "no: the hardware, the version, the virtual shards or the rows changed after it began"],
+      ["Exact", !trial.exact && "no: the hardware, the version, the virtual shards or the rows changed after it began, or its weights differed between workers or after a restart"],
+      ["Exact", trial.exact_unchecked && `not fully checked: ${trial.exact_unchecked}`],
     ]);
     const searched = Object.entries(trial.parameters).map(([name, value]) => [name, text(value)]);
     // A built-in model has dozens of settings besides the searched ones, so those settings are folded.

@@ -42,6 +42,8 @@ pub(super) struct RunDescription {
     /// The value by which the trial is ranked, such as `best valid.loss`. MLflow's tables show the
     /// last value of each curve, so the ranking needs a metric of its own.
     pub(super) result: Option<Metric>,
+    /// The numbers of the trial's overruled attempts, separated by spaces.
+    pub(super) overruled: String,
 }
 
 /// How a reader on the server gets back to this fleet.
@@ -262,6 +264,13 @@ impl RunDescription {
         run.started = own.started.unwrap_or(run.started);
         run.status = own.status;
         run.ended = own.ended;
+
+        let overruled = sweep.overruled_attempts(trial.number);
+        let numbers: Vec<String> = overruled
+            .iter()
+            .map(|id| id.attempt.0.to_string())
+            .collect();
+        run.overruled = numbers.join(" ");
 
         for parameter in logged.params.iter().chain(&own.parameters) {
             run.add_parameter(&parameter.key, &parameter.value);

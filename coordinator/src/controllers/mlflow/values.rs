@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::model::metric::{Point, is_system, is_valid_point};
+use bonfire_domain::model::metric::{Point, ValidPoints, is_system};
 use bonfire_domain::{Attempt, TrialId};
 use bonfire_records::Metric;
 use bonfire_store::TrialReports;
@@ -78,8 +78,7 @@ pub(super) struct UnsentValue {
 #[derive(Clone)]
 pub(super) struct Selection {
     trial: u32,
-    /// The first step of each attempt.
-    starts: Vec<(Attempt, u64)>,
+    valid: ValidPoints,
     /// For an ancestor: the step of the fork.
     last_step: Option<u64>,
 }
@@ -88,20 +87,21 @@ impl Selection {
     pub(super) fn new(trial: TrialId, series: &Series, last_step: Option<u64>) -> Selection {
         Selection {
             trial: trial.number,
-            starts: series.first_steps(),
+            valid: series.valid_points(),
             last_step,
         }
     }
 
     /// A value that a restart has already replaced is left out, because nothing can be deleted on
-    /// the server.
+    /// the server. If that restart is overruled later, the value counts again, but the cursor has
+    /// passed it. So the whole run is then replaced (see `turn/replacement.rs`).
     fn includes(&self, attempt: Attempt, point: &Point) -> bool {
         if is_system(&point.key) {
             return self.last_step.is_none();
         }
         self.last_step
             .is_none_or(|last_step| point.step <= last_step)
-            && is_valid_point(attempt, point.step, &self.starts)
+            && self.valid.includes(attempt, point.step)
     }
 
     /// The values in one journal or segment that lie beyond `sent`.
@@ -187,10 +187,13 @@ mod tests {
     fn selection(starts: &[(u32, u64)], last_step: Option<u64>) -> Selection {
         Selection {
             trial: 7,
-            starts: starts
-                .iter()
-                .map(|(attempt, step)| (Attempt(*attempt), *step))
-                .collect(),
+            valid: ValidPoints {
+                starts: starts
+                    .iter()
+                    .map(|(attempt, step)| (Attempt(*attempt), *step))
+                    .collect(),
+                ..ValidPoints::default()
+            },
             last_step,
         }
     }

@@ -4,7 +4,7 @@
 //! New reports go to the current journal. A *complete* journal takes no more reports. It is
 //! *sealed* once its segment is in the Raft log.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -270,6 +270,7 @@ impl Index {
         Series {
             trial: Some(trial),
             starts: starts.clone(),
+            overruled: BTreeSet::new(),
             segments: self.sealed.values().filter(has_trial).cloned().collect(),
             unsealed: self
                 .unsealed

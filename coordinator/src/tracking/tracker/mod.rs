@@ -14,12 +14,13 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::metric::ReportBatch;
-use bonfire_domain::{SweepId, TrialId};
+use bonfire_domain::{AttemptId, SweepId, TrialId};
 use bonfire_store::{LocalBlobs, StoreError};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -137,11 +138,20 @@ impl Tracker {
     }
 
     /// The reports of trials, in the given order. Segments are only read when the caller uses the
-    /// result.
-    pub(crate) async fn find(&self, trials: Vec<TrialId>) -> Result<Vec<Series>, TrackerGone> {
+    /// result. `overruled`: the attempts of these trials whose metrics do not count.
+    pub(crate) async fn find(
+        &self,
+        trials: Vec<TrialId>,
+        overruled: BTreeSet<AttemptId>,
+    ) -> Result<Vec<Series>, TrackerGone> {
         let (reply, answer) = oneshot::channel();
         self.send(TrackerRequest::Find { trials, reply }).await?;
-        answer.await.map_err(|_| TrackerGone)
+        let mut found = answer.await.map_err(|_| TrackerGone)?;
+        for series in &mut found {
+            let own = overruled.iter().filter(|id| series.trial == Some(id.trial));
+            series.overruled = own.map(|id| id.attempt).collect();
+        }
+        Ok(found)
     }
 
     /// See [`TrackerRequest::CountBatches`].

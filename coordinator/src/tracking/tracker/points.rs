@@ -11,7 +11,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use bonfire_domain::model::metric::{Point, Usage, is_system, is_valid_point};
+use bonfire_domain::model::metric::{Point, Usage, ValidPoints, is_system};
 use bonfire_domain::{Attempt, TrialId, WallMs};
 use bonfire_store::{SegmentReader, StoreError, TrialReports};
 
@@ -32,8 +32,7 @@ struct Rank {
 
 /// The trial itself, or a trial from which it was forked.
 struct Ancestor {
-    /// The first step of each attempt.
-    starts: Vec<(Attempt, u64)>,
+    valid: ValidPoints,
     /// The step at which the descendant was forked. Later points are not inherited. `None` for the
     /// trial itself.
     last_step: Option<u64>,
@@ -109,8 +108,8 @@ impl Points {
         let mut points = Points::default();
         for (series, last_step) in chain {
             let ancestor = points.ancestors.len();
-            let starts = series.first_steps();
-            points.ancestors.push(Ancestor { starts, last_step });
+            let valid = series.valid_points();
+            points.ancestors.push(Ancestor { valid, last_step });
 
             let Some(trial) = series.trial else { continue };
             let sealed = series
@@ -328,7 +327,7 @@ fn valid_points<'a>(
         ancestor
             .last_step
             .is_none_or(|last_step| point.step <= last_step)
-            && is_valid_point(*attempt, point.step, &ancestor.starts)
+            && ancestor.valid.includes(*attempt, point.step)
     })
 }
 
@@ -369,8 +368,8 @@ mod tests {
                 number: 0,
             }),
             starts: starts.collect(),
-            segments: vec![],
             unsealed: parts.into_iter().map(Arc::new).collect(),
+            ..Series::default()
         }
     }
 

@@ -1,10 +1,10 @@
 //! The reports of a trial, and how the trial's log lines are read from these reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use bonfire_domain::model::metric::LogLine;
+use bonfire_domain::model::metric::{LogLine, ValidPoints};
 use bonfire_domain::{Attempt, TrialId};
 use bonfire_proto::wire::LOG_PAGE_LINES;
 use bonfire_store::segment::Watermark;
@@ -19,6 +19,8 @@ pub(crate) struct Series {
     /// One watermark for each attempt, in ascending order of attempts. It gives the attempt's first
     /// step.
     pub(crate) starts: Vec<Watermark>,
+    /// The attempts that have lost against an earlier attempt, which came back with its worker.
+    pub(crate) overruled: BTreeSet<Attempt>,
     pub(crate) segments: Vec<SegmentReader>,
     /// Reports in memory, which are not in a segment yet.
     pub(crate) unsealed: Vec<Arc<TrialReports>>,
@@ -70,14 +72,27 @@ impl LogRange {
 }
 
 impl Series {
-    /// The step at which each attempt started. If several workers run an attempt, only the first
-    /// member reports points.
-    pub(crate) fn first_steps(&self) -> Vec<(Attempt, u64)> {
-        self.starts
+    pub(crate) fn valid_points(&self) -> ValidPoints {
+        // If several workers run an attempt, only the first member reports points.
+        let starts = self
+            .starts
             .iter()
             .filter(|start| start.attempt.member() == 0)
-            .map(|start| (start.attempt, start.from_step))
-            .collect()
+            .map(|start| (start.attempt, start.from_step));
+        ValidPoints {
+            starts: starts.collect(),
+            overruled: self.overruled.clone(),
+        }
+    }
+
+    /// The sort key for the log lines of an attempt. An overruled attempt comes before the attempt
+    /// that has overruled it, so that a log ends with the lines of the attempt that counts.
+    fn position_in_log(&self, attempt: Attempt) -> (Attempt, bool, Attempt) {
+        let mut winner = attempt;
+        while self.overruled.contains(&winner) {
+            winner.0 -= 1;
+        }
+        (winner, winner == attempt, attempt)
     }
 
     /// Reads log lines, in the order of their attempts. Blocks on the disk, but only loads segments
@@ -136,7 +151,7 @@ impl Series {
             }
         }
 
-        entries.sort_by_key(|entry| entry.attempt);
+        entries.sort_by_key(|entry| self.position_in_log(entry.attempt));
         Ok(entries)
     }
 }

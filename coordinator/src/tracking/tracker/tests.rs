@@ -60,7 +60,7 @@ impl TestTracker {
     }
 
     async fn steps(&self) -> Vec<u64> {
-        let mut found = self.tracker.find(vec![trial()]).await.unwrap();
+        let mut found = self.tracker.find(vec![trial()], [].into()).await.unwrap();
         let mut points = Points::open([(found.remove(0), None)]).unwrap();
         let piece = points.next_chunk().unwrap();
         piece.iter().map(|p| p.step).collect()

@@ -5,11 +5,13 @@ pub(super) mod event_order;
 pub(super) mod events;
 pub(super) mod eviction;
 pub(super) mod fallback;
+pub(super) mod fresh_start;
 pub(super) mod group;
 pub(super) mod in_place_restart;
 pub(super) mod notes;
 pub(super) mod places;
 pub(super) mod preemption;
+pub(super) mod reinstate;
 pub(super) mod rejoin;
 
 use bonfire_search::Event;
@@ -73,12 +75,13 @@ impl Cluster {
             return Err(Refusal::wrong_state(trial.state.name(), "start"));
         }
 
-        if attempt != trial.attempt.next() {
+        if attempt != trial.next_attempt() {
             return Err(Refusal::Fenced {
                 current: trial.attempt,
             });
         }
 
+        let set_aside = self.set_earlier_attempt_aside(id);
         self.prepare_start(id, &numerics, at)?;
         let sweep = self.sweep_mut(id.sweep)?;
         let trial = sweep.live_mut(id.number)?;
@@ -120,6 +123,7 @@ impl Cluster {
         Ok((0_u16..)
             .zip(places)
             .map(|(member, place)| self.fleet.occupy(place, id.of_member(member)))
+            .chain(set_aside)
             .collect())
     }
 
@@ -171,6 +175,8 @@ impl Cluster {
         let is_program = sweep.spec.program.is_some();
         // An excused failure does not count against `retry.attempts` (see `attempt/notes.rs`).
         let is_excused = sweep.is_excused(id.number, attempt);
+        let live = sweep.live_trial(id.number);
+        let resumable_step = live.map_or(0, |trial| sweep.resumable_step(trial));
 
         let Ok(trial) = sweep.live_mut(id.number) else {
             return vec![];
@@ -247,7 +253,8 @@ impl Cluster {
                 }
             }
             AttemptEnd::Lost(cause @ LostCause::JobEnded) => {
-                let gives_up = trial.losses_without_progress(*cause) >= JOB_ENDS_MAX;
+                let losses = trial.losses_without_progress(*cause, resumable_step);
+                let gives_up = losses >= JOB_ENDS_MAX;
                 let reason = if gives_up {
                     format!(
                         "{JOB_ENDS_MAX} jobs in a row were killed before it got any further, perhaps for lack of memory: see the cluster's records"
@@ -261,7 +268,7 @@ impl Cluster {
             AttemptEnd::Lost(_) => {
                 trial.lost += 1;
                 trial.reason = Some(end.to_string().into());
-                let kills = trial.kills_without_progress();
+                let kills = trial.kills_without_progress(resumable_step);
                 // A single SIGKILL may have any cause. Several in a row point to a lack of memory.
                 let lacks_memory = kills >= retry.attempts.max(2);
                 if lacks_memory {

@@ -248,7 +248,9 @@ impl Cluster {
 
         let mut effects = vec![Effect::WorkerChanged { worker }];
         if state.admission == Admission::Draining {
-            let attempts: Vec<(Slot, AttemptId)> = state.attempts().collect();
+            let mut attempts: Vec<(Slot, AttemptId)> = state.attempts().collect();
+            // An overruled attempt is stopping anyway, and its trial runs on another worker.
+            attempts.retain(|(_, id)| !self.is_overruled(*id));
             effects.extend(self.evict(worker, &attempts));
         }
         Ok(effects)

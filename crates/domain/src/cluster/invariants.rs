@@ -73,7 +73,7 @@ pub fn check_all(cluster: &Cluster) -> Result<(), Broken> {
             let is_group = sweep.is_some_and(|sweep| sweep.spec.resources.workers > 1);
             let current = cluster.current(attempt);
             let is_current = current.is_some_and(|t| is_group || t.slot == Some(slot));
-            if is_group && !is_current {
+            if (is_group || cluster.is_overruled(attempt)) && !is_current {
                 continue; // a member holds its slot until its worker says that it has ended
             }
 
@@ -215,6 +215,10 @@ fn check_trial(cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> Result<(), Br
             "I3",
             format!("{id:?} is {:?} with slot {:?}", trial.state, trial.slot),
         );
+    }
+
+    if sweep.is_overruled(trial.number, trial.attempt) {
+        return broken("I30", format!("an overruled attempt of {id:?} counts"));
     }
 
     let mut steps = BTreeSet::new();

@@ -49,7 +49,7 @@ pub use sweep::audit_log::{AuditEntry, audit_entry_of};
 pub use sweep::collection::Revision;
 #[cfg(test)]
 pub(crate) use sweep::collection::SWEEPS_READ;
-pub use sweep::diagnostics::{UNTRAINED_EPOCH, Warning};
+pub use sweep::diagnostics::{UNCHECKED_STATE, UNTRAINED_EPOCH, Warning};
 pub use sweep::edit::{PlannedEdit, plan_edit};
 pub use sweep::packages::PACKAGES_MAX;
 pub use sweep::{Sweep, SweepState};
@@ -120,6 +120,7 @@ impl Cluster {
                 at,
             } => Ok(self.lose_members(worker, members, LostCause::WorkerGone, at)),
             Command::StrandInPlace { worker } => self.strand_in_place(worker),
+            Command::HoldForOwner { sweep } => self.hold_for_owner(sweep),
             Command::InterruptInPlace { id } => {
                 self.interrupt_in_place(id);
                 Ok(vec![])
@@ -170,6 +171,11 @@ impl Cluster {
                 Ok(self.record_eviction(id, &eviction, at).unwrap_or_default())
             }
             Command::ResumeAttempt { members, at } => self.resume_attempt(&members, at),
+            Command::ReinstateAttempt {
+                members,
+                values,
+                at,
+            } => self.reinstate_attempt(&members, &values, at),
             Command::CreateSweep {
                 request,
                 name,

@@ -5,4 +5,5 @@ pub(super) mod events;
 pub(super) mod imported_trials;
 pub(super) mod pareto_front;
 pub(super) mod population;
+mod replay;
 pub(super) mod speculation;

@@ -180,7 +180,8 @@ pub struct Trial {
     pub number: u32,
     pub parameters: Assignment,
     pub state: TrialState,
-    /// The latest attempt. That attempt is the current attempt while the trial is running.
+    /// The latest attempt that is not overruled (see `attempt/reinstate.rs`). That attempt is the
+    /// current attempt while the trial is running.
     pub attempt: Attempt,
     /// Slot of the running attempt, or of its first member. External trials have none.
     pub slot: Option<SlotId>,
@@ -278,7 +279,7 @@ impl Trial {
 
     /// Whether the latest attempt ended at its target epoch. A value at that epoch is no proof: the
     /// attempt may have been lost before it could save a checkpoint.
-    pub(super) fn ended_at_target(&self) -> bool {
+    pub(crate) fn ended_at_target(&self) -> bool {
         let ended = self.history.last().and_then(|record| record.ended.as_ref());
         ended.is_some_and(|(_, end)| *end == AttemptEnd::Reached)
     }
@@ -299,18 +300,17 @@ impl Trial {
 
     /// The number of attempts in a row that ended with an unexplained SIGKILL and no new
     /// checkpoint. This pattern is typical of a trial that needs too much memory.
-    pub(super) fn kills_without_progress(&self) -> u32 {
+    pub(super) fn kills_without_progress(&self, resumable_step: u64) -> u32 {
         // Losses before a user resumed the trial do not count.
         self.lost
-            .min(self.losses_without_progress(LostCause::Sigkill))
+            .min(self.losses_without_progress(LostCause::Sigkill, resumable_step))
     }
 
     /// Number of attempts in a row that were lost for this cause, without a new checkpoint.
-    pub(super) fn losses_without_progress(&self, cause: LostCause) -> u32 {
-        let step = self.last_checkpoint().map_or(0, |c| c.step);
+    pub(super) fn losses_without_progress(&self, cause: LostCause, resumable_step: u64) -> u32 {
         let is_loss = |record: &&AttemptRecord| {
             let end = record.ended.as_ref().map(|(_, end)| end);
-            end == Some(&AttemptEnd::Lost(cause)) && record.from_step == step
+            end == Some(&AttemptEnd::Lost(cause)) && record.from_step == resumable_step
         };
         let losses = self.history.iter().rev().take_while(is_loss).count();
         u32::try_from(losses).unwrap_or(u32::MAX)
@@ -370,6 +370,18 @@ impl Trial {
     pub fn limit_start(&self) -> Option<WallMs> {
         let started = self.history.last()?.started;
         Some(WallMs(started.0.saturating_add_signed(self.shifted_ms)))
+    }
+
+    /// The highest number of an attempt. It is above `attempt` if later attempts were overruled.
+    pub fn highest_attempt(&self) -> Attempt {
+        self.history
+            .iter()
+            .map(|record| record.attempt.without_member())
+            .fold(self.attempt, Attempt::max)
+    }
+
+    pub fn next_attempt(&self) -> Attempt {
+        self.highest_attempt().next()
     }
 
     /// Makes `record` the current attempt and adds it to the history.

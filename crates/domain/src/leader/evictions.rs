@@ -89,7 +89,10 @@ impl Leader {
             let is_last = |attempt: &EndedWithJob| {
                 attempt.id.trial == id && attempt.id.attempt == trial.attempt
             };
-            trial.may_fail_at_next_eviction() && self.attempts_ended_with_job.iter().any(is_last)
+            let sweep = cluster.sweep(id.sweep);
+            let resumable_step = sweep.map_or(0, |sweep| sweep.resumable_step(trial));
+            trial.may_fail_at_next_eviction(resumable_step)
+                && self.attempts_ended_with_job.iter().any(is_last)
         };
         let trial = cluster
             .sweep(id.sweep)

@@ -271,7 +271,7 @@ impl Leader {
 ///
 /// - `members`: the number of members that still run.
 fn can_resize(sweep: &Sweep, trial: &Trial, members: usize) -> bool {
-    let last = trial.last_checkpoint();
+    let last = sweep.resumable_checkpoint(trial);
     let has_saved = last.is_some_and(|saved| saved.attempt == trial.attempt);
     let record = trial.history.last();
     let is_finishing = record.is_some_and(|record| members <= usize::from(record.attempt.member()));

@@ -4,6 +4,7 @@
 //! failures, and `holds` keeps trials away from these machines.
 
 pub(super) mod blame;
+mod copies;
 pub(super) mod disks;
 pub(super) mod failures;
 pub(super) mod holds;

@@ -98,6 +98,9 @@ pub enum Input {
     /// How many GPUs the trials of each user may have at a time. Users without an entry have no
     /// limit.
     GpuLimits(BTreeMap<String, u32>),
+    /// Whether another coordinator would stop at [`Command::ReinstateAttempt`]. No user asks for
+    /// that command, so the leader does without it until all coordinators are upgraded.
+    OlderCoordinator { exists: bool },
     /// A worker's job was evicted. This input may be repeated. See
     /// [`JobState::Evicted`](crate::leader::pool::JobState::Evicted).
     JobEvicted {

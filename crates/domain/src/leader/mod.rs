@@ -162,6 +162,8 @@ pub struct Leader {
     absent: VecDeque<health::lost_workers::AbsentWorker>,
     /// The attempts that lost workers may still run.
     stranded: BTreeMap<WorkerId, Vec<health::rejoin::Stranded>>,
+    /// See [`Input::OlderCoordinator`].
+    has_older_coordinator: bool,
     health: health::failures::Health,
     /// The sweeps whose sampler was asked for trials that are not created yet.
     suggesting: BTreeSet<SweepId>,
@@ -223,6 +225,7 @@ impl Leader {
             lost: VecDeque::new(),
             absent: VecDeque::new(),
             stranded: BTreeMap::new(),
+            has_older_coordinator: false,
             health: health::failures::Health::default(),
             suggesting: BTreeSet::new(),
             uses_results: BTreeMap::new(),
@@ -412,6 +415,10 @@ impl Leader {
                 self.record_eviction(&job, &eviction);
                 vec![]
             }
+            Input::OlderCoordinator { exists } => {
+                self.has_older_coordinator = exists;
+                vec![]
+            }
             Input::GpuLimits(limits) => {
                 self.gpu_limits = limits;
                 vec![]
@@ -489,6 +496,7 @@ impl Leader {
                 vec![]
             }
             Effect::WorkerLost { worker, .. } => {
+                self.record_values_at_loss(cluster, worker);
                 self.health.forget(worker);
                 self.measurements.forget(worker);
                 // A connected worker joins again with its next heartbeat.

@@ -48,6 +48,13 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
         Cow::Owned(extended) => extended.canonical(),
     };
 
+    // A repeated order must not name a checkpoint that the attempt itself has saved.
+    let from = if sweep.spec.never_resumes() {
+        None
+    } else {
+        trial.start_checkpoint().cloned()
+    };
+
     // The slots of those members whose slots are not adjacent.
     let scattered = cluster
         .worker(slot.worker)?
@@ -67,7 +74,7 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
         parameters: parameters.clone(),
         target_epoch,
         until_step: earlier_stage.map(|(_, end)| end),
-        from: trial.start_checkpoint().cloned(),
+        from,
         dataset: sweep.dataset,
         members: members(cluster, sweep, id),
         large_files_from: sweep.large_files_from(trial),

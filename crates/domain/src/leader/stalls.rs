@@ -33,7 +33,10 @@ impl Leader {
         match event {
             WorkerEvent::Checkpointed { id, checkpoint } => {
                 let last = cluster.current(*id).map(|trial| trial.last_checkpoint());
-                if last.is_some_and(|last| last.is_none_or(|last| last.step < checkpoint.step)) {
+                let is_new =
+                    last.is_some_and(|last| last.is_none_or(|last| last.step < checkpoint.step));
+                let sweep = cluster.sweep(id.trial.sweep);
+                if is_new && sweep.is_some_and(|sweep| !sweep.spec.never_resumes()) {
                     self.stalls.remove(&id.trial);
                     self.record_save(time, *id, checkpoint.step);
                 }

@@ -418,6 +418,18 @@ pub enum Command {
         action: StepAction,
         at: WallMs,
     },
+    /// Somebody other than the owner is about to resume a paused sweep in place. The trials that
+    /// would begin again over their own files stay paused.
+    HoldForOwner { sweep: SweepId },
+    /// Like `ResumeAttempt`, although the trial has been restarted since. The later attempts are
+    /// overruled. Refused if one of them has reached its target or stored a checkpoint.
+    ReinstateAttempt {
+        members: Vec<(AttemptId, Place)>,
+        /// The trial's values at the time of the loss, which later attempts may have replaced. The
+        /// bytes are a `ValuesAtLoss` in postcard.
+        values: Vec<u8>,
+        at: WallMs,
+    },
 }
 
 /// How a new sweep of a step relates to the step's file, and to earlier sweeps.

@@ -57,6 +57,10 @@ pub enum Effect {
         slot: SlotId,
         id: AttemptId,
     },
+    /// This attempt is the current attempt again, instead of a later attempt.
+    Reinstated {
+        id: AttemptId,
+    },
     /// Tell the worker to stop this attempt. `save`: write a checkpoint first.
     Stop {
         slot: SlotId,

@@ -2,6 +2,7 @@
 
 mod health_condition;
 mod loading;
+mod run;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -19,6 +20,7 @@ use crate::spec::AttemptLimits;
 
 pub use health_condition::{HealthCondition, HealthConditionKind};
 pub use loading::{Activity, Loading};
+pub use run::{AttemptRun, RunState};
 
 /// Starts an attempt, or one member of an attempt. If the order arrives twice, the attempt runs
 /// once.
@@ -244,6 +246,11 @@ pub enum WorkerEvent {
         id: AttemptId,
         report: Box<crate::model::step_files::FileReport>,
     },
+    /// The training behind a program's newest checkpoint, or behind its weights at its own end.
+    Counted {
+        id: AttemptId,
+        count: Box<crate::model::training_count::AttemptCount>,
+    },
 }
 
 impl WorkerEvent {
@@ -263,6 +270,7 @@ impl WorkerEvent {
             | WorkerEvent::Imported { id, .. }
             | WorkerEvent::SawFiles { id, .. }
             | WorkerEvent::ListedFiles { id, .. }
+            | WorkerEvent::Counted { id, .. }
             | WorkerEvent::ImageResolved { id, .. } => Some(*id),
             WorkerEvent::Prepared { .. } => None,
         }
@@ -361,6 +369,8 @@ pub struct WorkerStatus {
     /// Attempts that end without having begun, and so have touched no files. Older workers leave
     /// this list empty.
     pub unstarted: Vec<AttemptId>,
+    /// One entry for each of `attempts`. Older workers leave this list empty.
+    pub runs: Vec<AttemptRun>,
 }
 
 /// An attempt that only waits for its last uploads.

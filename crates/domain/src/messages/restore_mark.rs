@@ -68,6 +68,7 @@ impl RestoreMark {
             | WorkerEvent::Imported { id, .. }
             | WorkerEvent::SawFiles { id, .. }
             | WorkerEvent::ListedFiles { id, .. }
+            | WorkerEvent::Counted { id, .. }
             | WorkerEvent::ImageResolved { id, .. } => id,
             // The key of prepared data is a digest, which means the same in every fleet.
             WorkerEvent::Prepared { .. } => return,
@@ -87,6 +88,7 @@ impl RestoreMark {
             listening,
             uploading,
             unstarted,
+            runs,
             leaving: _,
             first_unacknowledged: _,
             replaces: _,
@@ -101,6 +103,7 @@ impl RestoreMark {
             .iter_mut()
             .chain(waiting_for_disk)
             .chain(unstarted)
+            .chain(runs.iter_mut().map(|entry| &mut entry.id))
             .chain(loading.iter_mut().map(|entry| &mut entry.id))
             .chain(unreachable.iter_mut().map(|entry| &mut entry.id))
             .chain(uploading.iter_mut().map(|entry| &mut entry.id))

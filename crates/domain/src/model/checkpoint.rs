@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::training_count::TrainingCount;
 use crate::dataset::BlobRef;
 use crate::id::{Attempt, Digest, WallMs};
 
@@ -50,6 +51,10 @@ pub struct CheckpointManifest {
     /// The number of threads of the executor that wrote the checkpoint; `None` in old manifests.
     #[serde(default)]
     pub threads: Option<u32>,
+    /// The training behind the weights of a program. `None` for a built-in model, and in old
+    /// manifests.
+    #[serde(default)]
+    pub trained: Option<TrainingCount>,
     /// Metrics of the evaluation at this step.
     pub metrics: Vec<(String, f64)>,
     pub parts: Vec<CheckpointPart>,
@@ -209,6 +214,7 @@ mod tests {
             numerics: "x".into(),
             exact: true,
             threads: None,
+            trained: None,
             metrics: vec![("valid.loss".into(), 0.5)],
             parts: vec![CheckpointPart {
                 name: "weights".into(),

@@ -1,5 +1,7 @@
 //! Points of metrics, and which of them stay valid when a trial restarts from a checkpoint.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Attempt, TrialId, WallMs};
@@ -116,15 +118,28 @@ pub fn measures_time_or_memory(key: &str) -> bool {
         )
 }
 
-/// Whether a point still counts. It does not if a later attempt started from an earlier step, and
-/// so trains the point's step again. `starts` has the first step of each attempt.
-pub fn is_valid_point(attempt: Attempt, step: u64, starts: &[(Attempt, u64)]) -> bool {
-    // If several workers run an attempt, the attempt's id also contains the number of the member
-    // that has reported the point.
-    let order = |attempt: Attempt| (attempt.without_member(), attempt.member());
-    starts
-        .iter()
-        .all(|(later, from)| order(*later) <= order(attempt) || step <= *from)
+/// Decides which points of a trial still count.
+#[derive(Clone, Debug, Default)]
+pub struct ValidPoints {
+    /// The first step of each attempt.
+    pub starts: Vec<(Attempt, u64)>,
+    /// The attempts that have lost against an earlier attempt, which came back with its worker.
+    pub overruled: BTreeSet<Attempt>,
+}
+
+impl ValidPoints {
+    /// A point does not count if a later attempt started from an earlier step, and so trains the
+    /// point's step again. An overruled attempt has no points that count, and replaces none.
+    pub fn includes(&self, attempt: Attempt, step: u64) -> bool {
+        let is_overruled = |attempt: Attempt| self.overruled.contains(&attempt.without_member());
+        // If several workers run an attempt, the attempt's id also contains the number of the
+        // member that has reported the point.
+        let order = |attempt: Attempt| (attempt.without_member(), attempt.member());
+        let replaces_point = |&(later, from): &(Attempt, u64)| {
+            order(later) > order(attempt) && step > from && !is_overruled(later)
+        };
+        !is_overruled(attempt) && !self.starts.iter().any(replaces_point)
+    }
 }
 
 #[cfg(test)]
@@ -166,13 +181,20 @@ mod tests {
 
     #[test]
     fn a_later_attempt_replaces_the_points_after_its_start() {
-        let starts = [(Attempt(1), 0), (Attempt(2), 50), (Attempt(3), 40)];
-        assert!(is_valid_point(Attempt(1), 40, &starts));
-        assert!(!is_valid_point(Attempt(1), 41, &starts));
-        assert!(!is_valid_point(Attempt(2), 45, &starts));
-        assert!(is_valid_point(Attempt(3), 45, &starts));
+        let mut valid = ValidPoints {
+            starts: vec![(Attempt(1), 0), (Attempt(2), 50), (Attempt(3), 40)],
+            overruled: BTreeSet::new(),
+        };
+        assert!(valid.includes(Attempt(1), 40));
+        assert!(!valid.includes(Attempt(1), 41));
+        assert!(!valid.includes(Attempt(2), 45));
+        assert!(valid.includes(Attempt(3), 45));
         let member = Attempt(1).of_member(1);
-        assert!(is_valid_point(member, 40, &starts));
-        assert!(!is_valid_point(member, 41, &starts));
+        assert!(valid.includes(member, 40));
+        assert!(!valid.includes(member, 41));
+
+        valid.overruled.insert(Attempt(3));
+        assert!(valid.includes(Attempt(1), 50) && valid.includes(Attempt(2), 51));
+        assert!(!valid.includes(Attempt(1), 51) && !valid.includes(Attempt(3), 45));
     }
 }

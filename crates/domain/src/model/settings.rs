@@ -47,6 +47,9 @@ pub const SEEN_BY_CLIENT: &str = "the hashes and limits of a job in place";
 const MARKER_OF_0_4: &str = "parameter_file";
 pub const CONTINUATION: &str = "model.from, an imported checkpoint or the stages of a trial";
 const KEEP_EVERY: &str = "checkpoint.keep.every";
+const NO_RESUME: &str = "checkpoint.resume: false";
+/// No spec uses this name. Coordinators that list it know `Command::ReinstateAttempt`.
+pub const REINSTATED_ATTEMPTS: &str = "reinstated attempts";
 const STEPS: &str = "after and inputs";
 const RUST_PROGRAMS: &str = "build, train.virtual_shards or checkpoint.every of a command";
 
@@ -214,6 +217,11 @@ const KNOWN: &[Setting] = &[
         since: Release::V0_6,
         is_used: |spec| spec.checkpoint.keep_every.is_some(),
     },
+    Setting {
+        name: NO_RESUME,
+        since: Release::V0_6,
+        is_used: Spec::never_resumes,
+    },
 ];
 
 fn program_has(spec: &Spec, is_set: fn(&Program) -> bool) -> bool {
@@ -224,7 +232,9 @@ fn program_has(spec: &Spec, is_set: fn(&Program) -> bool) -> bool {
 pub fn known() -> Vec<String> {
     KNOWN
         .iter()
-        .map(|setting| setting.name.to_owned())
+        .map(|setting| setting.name)
+        .chain([REINSTATED_ATTEMPTS])
+        .map(str::to_owned)
         .collect()
 }
 

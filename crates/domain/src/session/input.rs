@@ -66,6 +66,11 @@ pub enum ExecutorEvent {
     Report(WorkerEvent),
     /// The attempt never reached the executor. This event precedes the end of the attempt.
     Unstarted { id: AttemptId },
+    /// The attempt has all that it needs, and begins to train.
+    Began { id: AttemptId },
+    /// The attempt no longer trains. Its end is reported after its uploads, which need a
+    /// coordinator. This event may be repeated.
+    Finished { id: AttemptId, end: AttemptEnd },
     /// The attempt is only uploading now, so the executor can run another attempt. The end of the
     /// uploading attempt is reported later.
     Released,

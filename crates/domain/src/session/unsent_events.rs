@@ -46,11 +46,7 @@ impl Session {
         self.leaving = Some(now);
         for (slot, id) in attempts {
             if let Some(slot) = self.slots.get_mut(usize::from(slot.0)) {
-                slot.uploading.push(RunningAttempt {
-                    id,
-                    stopping: None,
-                    killed: false,
-                });
+                slot.uploading.push(RunningAttempt::new(id));
             }
         }
     }

@@ -6,6 +6,8 @@ use super::time_text;
 use crate::cluster::{AttemptGpu, Sweep, Trial};
 use crate::model::fault::{AttemptEnd, SAVED_NOTHING};
 
+const OVERRULED: &str = "overruled: the first copy came back";
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AttemptDocument {
     pub attempt: u32,
@@ -41,11 +43,14 @@ impl AttemptDocument {
     }
 }
 
-/// The documents of all attempts, oldest first.
+/// The documents of all attempts, oldest first. An attempt that came back with its lost worker
+/// comes after the attempts that it has overruled.
 pub(super) fn attempts(sweep: &Sweep, trial: &Trial) -> Vec<AttemptDocument> {
     let mut attempts = Vec::new();
     for (i, record) in trial.history.iter().enumerate() {
-        let next = trial.history.get(i + 1);
+        let next = trial.history[i + 1..]
+            .iter()
+            .find(|next| !sweep.is_overruled(trial.number, next.attempt));
         let has_progress = match next {
             Some(next) => next.from_step != record.from_step,
             None => trial
@@ -54,7 +59,10 @@ pub(super) fn attempts(sweep: &Sweep, trial: &Trial) -> Vec<AttemptDocument> {
                 .any(|checkpoint| checkpoint.attempt == record.attempt.without_member()),
         };
 
+        let is_overruled = sweep.is_overruled(trial.number, record.attempt);
         let end = record.ended.as_ref().map(|(_, end)| match end {
+            AttemptEnd::Failed { .. } if is_overruled => format!("{OVERRULED}; before that, {end}"),
+            _ if is_overruled => OVERRULED.to_owned(),
             // This happens, for example, if the attempt was only queued behind another attempt, and
             // was taken back to start on an idle slot.
             AttemptEnd::Yielded if !has_progress => SAVED_NOTHING.to_owned(),

@@ -18,6 +18,9 @@ pub struct UnsavedDocument {
     pub devices: Vec<String>,
     pub since: String,
     pub has_checkpoint: bool,
+    /// Whether the spec has `checkpoint.resume: false`, so that saving does not help.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub never_resumes: bool,
 }
 
 /// Identifies a hold for as long as the hold lasts: the worker's name, the state, the device and
@@ -70,7 +73,7 @@ pub(super) fn unsaved(
 
         let devices = place.devices(&worker.info).into_iter().map(str::to_owned);
         let name = sweep.label_of(trial.number);
-        let checkpoint = trial.last_checkpoint();
+        let checkpoint = sweep.resumable_checkpoint(trial);
         let since = checkpoint.map_or(record.started, |checkpoint| {
             checkpoint.written.max(record.started)
         });
@@ -81,6 +84,7 @@ pub(super) fn unsaved(
                 devices: devices.collect(),
                 since: time_text(since),
                 has_checkpoint: checkpoint.is_some(),
+                never_resumes: sweep.spec.never_resumes(),
             }),
         }
     }

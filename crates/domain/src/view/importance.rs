@@ -124,6 +124,8 @@ mod tests {
                 seed: None,
                 feasible: None,
                 checkpoints_dropped: false,
+                trained: None,
+                extra_training: None,
                 violation: None,
                 metrics: BTreeMap::new(),
                 at_rungs: Vec::new(),

@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 use bonfire_search::Goal;
 use serde::{Deserialize, Serialize};
 
+use super::extra_training::{ExtraTraining, ExtraTrainingMarks};
 use super::{TrialStatus, parameters_json, weights};
 use crate::cluster::{Metrics, Sweep, Trial, TrialMetrics};
+use crate::model::training_count::TrainingCount;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TrialRow {
@@ -64,6 +66,13 @@ pub struct TrialRow {
     /// Whether `checkpoint.keep.trials` has deleted the trial's checkpoints.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub checkpoints_dropped: bool,
+    /// For a program that saves checkpoints: the training behind its newest weights, over all
+    /// attempts that have led to these weights.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trained: Option<TrainingCount>,
+    /// Set if a restart has given the trial more training. Not set in lists of sweeps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extra_training: Option<ExtraTraining>,
 }
 
 impl TrialRow {
@@ -152,7 +161,7 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
         trial: sweep.label_of(trial.number),
         number: trial.number,
         state: trial.state.into(),
-        attempts: trial.attempt.0,
+        attempts: trial.highest_attempt().0,
         value: sweep.value_of(trial),
         epochs: epochs(sweep, trial),
         epochs_trained: None,
@@ -178,6 +187,8 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
         pareto: None,
         not_kept: not_kept(sweep, trial),
         checkpoints_dropped: sweep.has_dropped_checkpoints(trial.number),
+        trained: sweep.training_count(trial).map(|count| count.total),
+        extra_training: None,
     }
 }
 
@@ -249,7 +260,9 @@ fn at_rungs(sweep: &Sweep, trial: &Trial) -> Vec<f64> {
 /// All trials of a sweep. With several objectives, those on the Pareto front are marked.
 pub fn trial_rows(sweep: &Sweep) -> Vec<TrialRow> {
     let front = sweep.pareto_front();
-    let row = |trial: &Trial| TrialRow {
+    let mut marks = ExtraTrainingMarks::new(sweep);
+    let mut row = |trial: &Trial| TrialRow {
+        extra_training: marks.of(trial),
         pareto: front.as_ref().map(|front| front.contains(&trial.number)),
         ..trial_row(sweep, trial)
     };

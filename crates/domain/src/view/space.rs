@@ -20,6 +20,7 @@ pub(super) fn of(cluster: &Cluster, sweep: &Sweep) -> SpaceDocument {
     let trials = sweep.trials();
     let checkpoints = trials.iter().flat_map(|trial| &trial.checkpoints);
     let mut blobs: Vec<BlobRef> = checkpoints
+        .chain((0..sweep.next).flat_map(|number| sweep.earlier_checkpoints(number)))
         .flat_map(|checkpoint| checkpoint.blobs().copied())
         .collect();
     let checkpoint_bytes = distinct_bytes(&mut blobs);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::extra_training::ExtraTrainingMarks;
 use super::hyperparameters::hyperparameters;
 use super::{
     ArtifactDocument, AttemptDocument, StageDocument, TrialRow, artifacts_of, attempts, stages,
@@ -11,8 +12,12 @@ use super::{
 };
 use crate::cluster::{Cluster, Sweep, Trial, TrialState};
 use crate::id::TrialId;
+use crate::model::checkpoint::Checkpoint;
 use crate::model::outputs::Links;
-use crate::spec::{Millis, Spec};
+use crate::spec::{Millis, Spec, TrialValue};
+
+/// After a trial's name, this names a checkpoint that `checkpoint.resume: false` has set aside.
+pub const EARLIER_SUFFIX: &str = "@earlier";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CheckpointDocument {
@@ -27,6 +32,8 @@ pub struct CheckpointDocument {
     pub chunks: Vec<String>,
 }
 
+const UNCHECKED_LOOP: &str = "a generator, a counter or another variable outside state! begins anew at a restart: test for that with bonfire validate --rehearse";
+
 /// The output of `trial show ID -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TrialDocument {
@@ -35,8 +42,15 @@ pub struct TrialDocument {
     /// False if the result may differ from an uninterrupted run, for example after a resume in
     /// another numerics class.
     pub exact: bool,
+    /// What `exact: true` has not checked, and how to check that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exact_unchecked: Option<String>,
     pub attempt_history: Vec<AttemptDocument>,
     pub checkpoints: Vec<CheckpointDocument>,
+    /// With `checkpoint.resume: false`: the last checkpoint of an earlier attempt, until the trial
+    /// has come as far again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_checkpoint: Option<CheckpointDocument>,
     /// The spec with the trial's parameters filled in.
     pub spec: serde_json::Value,
     /// What trackers show: `parameters`, and for a built-in model also its other settings. Older
@@ -72,25 +86,44 @@ pub struct TrialDocument {
 /// A trial's checkpoints, oldest first.
 pub fn checkpoints(sweep: &Sweep, trial: &Trial) -> Vec<CheckpointDocument> {
     let label = sweep.label_of(trial.number);
-    trial
-        .checkpoints
-        .iter()
-        .map(|checkpoint| CheckpointDocument {
-            checkpoint: format!("{label}@{}", checkpoint.step),
-            trial: label.clone(),
-            step: checkpoint.step,
-            epoch: checkpoint.epoch,
-            value: checkpoint.value,
-            bytes: checkpoint.blobs().map(|blob| blob.bytes).sum(),
-            written: time_text(checkpoint.written),
-            manifest: checkpoint.manifest.map(|manifest| manifest.digest.hex()),
-            chunks: checkpoint
-                .chunks
-                .iter()
-                .map(|blob| blob.digest.hex())
-                .collect(),
-        })
+    let all = trial.checkpoints.iter();
+    all.map(|checkpoint| checkpoint_document(&label, checkpoint))
         .collect()
+}
+
+/// The last or the `best` checkpoint that `checkpoint.resume: false` has set aside.
+pub fn earlier_checkpoint(sweep: &Sweep, number: u32, best: bool) -> Option<CheckpointDocument> {
+    let objective = &sweep.spec.objective;
+    let earlier = sweep.earlier_checkpoints(number);
+    let mut chosen = *earlier.last()?;
+    if best && sweep.spec.has_objective() && objective.trial_value() == TrialValue::Best {
+        let evaluated = earlier.iter().filter_map(|one| Some((one.value?, *one)));
+        (_, chosen) = evaluated.min_by(|a, b| objective.goal.order(a.0, b.0))?;
+    }
+
+    let label = sweep.label_of(number);
+    Some(CheckpointDocument {
+        checkpoint: format!("{label}{EARLIER_SUFFIX}"),
+        ..checkpoint_document(&label, chosen)
+    })
+}
+
+fn checkpoint_document(trial: &str, checkpoint: &Checkpoint) -> CheckpointDocument {
+    CheckpointDocument {
+        checkpoint: format!("{trial}@{}", checkpoint.step),
+        trial: trial.to_owned(),
+        step: checkpoint.step,
+        epoch: checkpoint.epoch,
+        value: checkpoint.value,
+        bytes: checkpoint.blobs().map(|blob| blob.bytes).sum(),
+        written: time_text(checkpoint.written),
+        manifest: checkpoint.manifest.map(|manifest| manifest.digest.hex()),
+        chunks: checkpoint
+            .chunks
+            .iter()
+            .map(|blob| blob.digest.hex())
+            .collect(),
+    }
 }
 
 pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
@@ -104,11 +137,17 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
     let archive = program.and_then(|program| program.archive);
 
     Some(TrialDocument {
-        row: trial_row(sweep, &trial),
+        row: TrialRow {
+            extra_training: ExtraTrainingMarks::new(sweep).of(&trial),
+            ..trial_row(sweep, &trial)
+        },
         exact: trial.exact,
+        exact_unchecked: (trial.exact && sweep.has_restarted_loop(&trial))
+            .then(|| UNCHECKED_LOOP.to_owned()),
         env_hidden: false,
         attempt_history: attempts::attempts(sweep, &trial),
         checkpoints: checkpoints(sweep, &trial),
+        earlier_checkpoint: earlier_checkpoint(sweep, trial.number, false),
         spec: spec.map_or(serde_json::Value::Null, |spec| {
             shown_spec(sweep, &trial, spec)
         }),

@@ -55,7 +55,7 @@ pub(super) fn reported(sweep: &Sweep) -> Vec<WarningDocument> {
         .collect()
 }
 
-/// The warnings about the spec's command, those that workers have reported, and the warning about
+/// The warnings about the spec's command, those that workers have reported, and the warnings about
 /// the ranking.
 pub(super) fn all(sweep: &Sweep) -> Vec<WarningDocument> {
     let problems = argument_warnings(&sweep.spec).into_iter();
@@ -68,5 +68,10 @@ pub(super) fn all(sweep: &Sweep) -> Vec<WarningDocument> {
         trials: Vec::new(),
     });
     let of_ranking = super::stages::schedule_warning(sweep);
-    of_spec.chain(reported(sweep)).chain(of_ranking).collect()
+    let of_winner = super::extra_training::winner_warning(sweep);
+    let of_trials = reported(sweep)
+        .into_iter()
+        .chain(of_ranking)
+        .chain(of_winner);
+    of_spec.chain(of_trials).collect()
 }

@@ -107,6 +107,14 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         ("reopen", Command::Reopen { worker, device }),
         ("keep-closed", Command::InheritCordons { from, to, name }),
         ("excuse", Command::Excuse { id, reason }),
+        (
+            "reinstate-attempt",
+            Command::ReinstateAttempt {
+                members: members.clone(),
+                values: vec![0, 0, 0, 1, 0],
+                at,
+            },
+        ),
         ("resume-attempt", Command::ResumeAttempt { members, at }),
         ("postpone-event", postponed),
         ("report-replaced", report(replaced)),
@@ -149,6 +157,7 @@ pub fn examples() -> Vec<(&'static str, Command)> {
             },
         ),
         ("interrupt-in-place", Command::InterruptInPlace { id }),
+        ("hold-for-owner", Command::HoldForOwner { sweep }),
         (
             "confirm-end",
             Command::ConfirmEnd {
@@ -270,6 +279,7 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         ("replace-step", control_step(StepAction::Replace)),
         ("release-step", control_step(StepAction::Release)),
         ("listed-files", report(listed_files(id))),
+        ("report-counted", report(counted(id))),
         (
             "warn-of-inputs",
             Command::WarnOfInputs {
@@ -299,6 +309,25 @@ fn submit_pipeline(earlier: SweepId, at: WallMs) -> Command {
         cancelled: vec![earlier],
         at,
     }
+}
+
+fn counted(id: AttemptId) -> WorkerEvent {
+    use bonfire_domain::model::training_count::{AttemptCount, TrainingCount};
+
+    let restored = TrainingCount {
+        steps: Some(300),
+        evaluations: 6,
+        epochs: Some(3),
+    };
+    let count = Box::new(AttemptCount {
+        restored: Some(restored),
+        total: TrainingCount {
+            steps: Some(500),
+            ..restored
+        },
+        has_begun_anew: true,
+    });
+    WorkerEvent::Counted { id, count }
 }
 
 fn listed_files(id: AttemptId) -> WorkerEvent {

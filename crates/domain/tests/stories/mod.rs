@@ -9,6 +9,7 @@ mod early;
 mod edit;
 mod extend;
 mod external;
+mod fresh_start;
 mod gpus;
 mod groups;
 mod outages;

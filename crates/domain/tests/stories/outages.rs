@@ -1,5 +1,6 @@
 //! Silent workers, and jobs in place that are interrupted.
 
+mod copies;
 mod in_place;
 mod versions;
 
@@ -199,6 +200,31 @@ fn a_program_that_fails_while_its_peer_is_silent_is_not_blamed() {
             },
         );
         assert_eq!(trial(&story, 0).state, expected);
+    }
+}
+
+#[test]
+fn one_failure_within_twelve_minutes_of_a_cut_is_not_blamed() {
+    let fail = |story: &mut Story| {
+        let id = story.current(0).of_member(1);
+        story.end(1, 0, failed(Failure::Command, "timed out"));
+        let end = AttemptEnd::Stopped;
+        story.report(2, "stops", WorkerEvent::Ended { id, end });
+    };
+
+    for (seconds, is_excused) in [(60, true), (715, true), (725, false)] {
+        let mut story = Story::new();
+        (1..=2).for_each(|number| join(&mut story, number, 1));
+        story.submit(&program("resources: { workers: 2 }\n"));
+        pass(&mut story, 40, &[1]);
+        pass(&mut story, seconds, &[1, 2]);
+        fail(&mut story);
+        if is_excused {
+            pass(&mut story, 30, &[1, 2]);
+            assert_eq!(trial(&story, 0).state, TrialState::Running, "{seconds}");
+            fail(&mut story);
+        }
+        assert_eq!(trial(&story, 0).state, TrialState::Failed, "{seconds}");
     }
 }
 

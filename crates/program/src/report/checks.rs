@@ -8,7 +8,7 @@ mod trainings;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use bonfire_domain::cluster::UNTRAINED_EPOCH;
+use bonfire_domain::cluster::{UNCHECKED_STATE, UNTRAINED_EPOCH};
 use bonfire_domain::messages::order::{FirstEpoch, StartOrder};
 use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::search::SchedulerKind;
@@ -276,6 +276,11 @@ impl ReportReader<'_> {
             }
             ProgramNote::Unconfigured(problem) => self.checks.unconfigured = problem,
             ProgramNote::Summary(line) => self.checks.summary = line,
+            // Only the coordinator needs this note, which is no warning for the trial's log.
+            ProgramNote::Warning(topic, text) if topic == UNCHECKED_STATE => {
+                let message = ExecutorMessage::Warning { topic, text };
+                self.trial.outbox.send(&message);
+            }
             ProgramNote::Warning(topic, text) => self.warn(&topic, &text),
             ProgramNote::EventFile(_) | ProgramNote::Time(_) | ProgramNote::Printed(_) => {}
         }

@@ -203,6 +203,11 @@ impl PythonHook {
         })
     }
 
+    /// The optimiser steps that the program has begun so far.
+    pub fn steps(&self) -> u64 {
+        self.reader().counts.steps
+    }
+
     pub fn has_stepped_or_written(&self) -> bool {
         self.reader().counts != HookCounts::default()
     }

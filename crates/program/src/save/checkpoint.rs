@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use bonfire_domain::AttemptId;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
+use bonfire_domain::model::training_count::TrainingCount;
 use bonfire_runtime::executor::full_disk::retry_if_full;
 use bonfire_runtime::executor::outbox::Outbox;
 use bonfire_runtime::executor::trial::{Position, Trial};
@@ -45,6 +46,7 @@ impl PendingCheckpoint {
         number: u64,
         at: Position,
         value: Option<f64>,
+        trained: Option<TrainingCount>,
     ) -> PendingCheckpoint {
         let manifest = CheckpointManifest {
             format: CHECKPOINT_FORMAT,
@@ -56,6 +58,7 @@ impl PendingCheckpoint {
             numerics: String::new(),
             exact: false,
             threads: None,
+            trained,
             metrics: Vec::new(),
             parts: Vec::new(),
         };

@@ -14,6 +14,7 @@ use super::last_files::LastFiles;
 use super::shards::{CheckpointWriter, delete};
 use super::watched::WatchedCheckpoints;
 use crate::folder::AttemptFolder;
+use crate::report::counter::TrainingCounter;
 use crate::report::metrics::MetricsLine;
 use crate::report::objective::ReportedValue;
 use crate::report::reader::ReportReader;
@@ -38,6 +39,7 @@ pub struct CheckpointSaver<'a> {
     pub(super) is_saved_at_rung: bool,
     pub(super) lag: CheckpointLag,
     pub(super) last_files: LastFiles,
+    pub(super) counter: Option<TrainingCounter>,
 }
 
 impl<'a> CheckpointSaver<'a> {
@@ -59,6 +61,7 @@ impl<'a> CheckpointSaver<'a> {
             is_saved_at_rung: false,
             lag: CheckpointLag::default(),
             last_files: LastFiles::new(&trial.begin.spool, trial.spec.objective.goal, restored),
+            counter: super::counts::new_counter(trial),
         }
     }
 
@@ -120,7 +123,12 @@ impl<'a> CheckpointSaver<'a> {
 
         let trial = self.trial;
         let number = self.checkpoint_count;
-        let pending = || PendingCheckpoint::new(trial, number, at, value);
+        let trained = if is_kept {
+            self.report_current_count()
+        } else {
+            None
+        };
+        let pending = || PendingCheckpoint::new(trial, number, at, value, trained);
         match line.shard {
             Some(shard) => {
                 let pending = || (is_kept && trial.is_reporter()).then(pending);

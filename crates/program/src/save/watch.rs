@@ -68,6 +68,8 @@ pub struct CompleteCheckpointCopy {
     pub position: PairedPosition,
     /// When the program began to write the checkpoint, counted from 1970.
     pub start: Duration,
+    /// The optimiser steps of this attempt that are behind the checkpoint's weights.
+    pub steps: u64,
     /// Whether the program has ended well and left this checkpoint behind.
     pub is_last: bool,
     /// Whether the checkpoint before this one may be the last of another training.

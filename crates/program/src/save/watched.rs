@@ -64,7 +64,7 @@ impl WatchedCheckpoints {
 /// When a line was reported, counted from 1970. Without the hook, the modification time of the
 /// metrics file is more accurate than the time of reading, and comes from the same clock as the
 /// times of the checkpoints.
-fn time_of(line: &MetricsLine, metrics: &Path, hook: Option<&PythonHook>) -> Duration {
+pub(super) fn time_of(line: &MetricsLine, metrics: &Path, hook: Option<&PythonHook>) -> Duration {
     let from_hook = || hook?.time_of_offset(line.offset, line.logged.unwrap_or_else(now));
     if let Some(time) = line.time.or_else(from_hook).or(line.logged) {
         return time;
@@ -234,7 +234,13 @@ impl CheckpointSaver<'_> {
             reports.release_values_up_to(at.step);
             reports.report_values(self.lag.last_counted_step());
             self.checkpoint_count += 1;
-            let mut pending = PendingCheckpoint::new(self.trial, self.checkpoint_count, at, value);
+            let time = match found.position {
+                PairedPosition::At(evaluation) => evaluation.time,
+                PairedPosition::After(_) | PairedPosition::Start => found.start,
+            };
+            let trained = self.report_count(time, found.steps);
+            let mut pending =
+                PendingCheckpoint::new(self.trial, self.checkpoint_count, at, value, trained);
             pending.linked = folder.clone().map(|folder| (folder, found.versions));
             self.shards.write(found.copy, folder, pending);
         }

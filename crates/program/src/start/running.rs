@@ -84,6 +84,7 @@ impl RunningProgram<'_> {
         let mut corrected = as_written.clone();
         if let Some(value) = self.reports.add_line(&mut corrected) {
             self.saver.add_value(value, self.reports.is_at_rung());
+            self.saver.count_evaluation(&as_written, value.value);
         }
         self.saver.save_reported(&corrected, &mut self.reports);
         self.saver.watch_line(&as_written, &mut self.reports);

@@ -30,7 +30,8 @@ impl ProgramLaunch<'_> {
         file.write_all(membership.to_text().as_bytes())
     }
 
-    /// Adds to the file `BONFIRE_PARAMS` what differs from the defaults of `bonfire-trial`.
+    /// Adds to the file `BONFIRE_PARAMS` when to save, and what else differs from the defaults of
+    /// `bonfire-trial`.
     pub(super) fn extend_plan(&self, plan: &mut Value) {
         let trial = self.trial;
         let spec = &self.trial.spec;
@@ -59,7 +60,7 @@ impl ProgramLaunch<'_> {
             Some(Period::Epochs(epochs)) => (Some(epochs), None),
             Some(Period::Steps(steps)) => (None, Some(steps)),
             Some(Period::Never) => (None, None),
-            None => return,
+            None => (Some(1), None),
         };
 
         // With rungs in steps, constraints or several objectives, the program cannot tell which

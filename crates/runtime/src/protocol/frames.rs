@@ -360,6 +360,7 @@ pub enum ExecutorMessage {
     Imported(Vec<String>),
     SawFiles(bonfire_domain::model::observation::SeenFiles),
     ListedFiles(Box<bonfire_domain::model::step_files::FileReport>),
+    Counted(Box<bonfire_domain::model::training_count::AttemptCount>),
     /// The evaluation at `step` is from a validation that was cut short. `value`: the last one of
     /// that validation.
     Withdrawn {

@@ -214,6 +214,19 @@ impl Asha {
 
     /// At the first value at or beyond its target, the trial is recorded on the rung with its best
     /// value so far.
+    /// Forgets the values of a trial that is on its way to a rung. Returns false for other trials.
+    pub(super) fn forget_values(&mut self, number: u32) -> bool {
+        let track = self.trials.get_mut(&number);
+        let Some(track) = track.filter(|track| track.waits.is_none() && !track.ended) else {
+            return false;
+        };
+        *track = Track {
+            rung: track.rung,
+            ..Track::default()
+        };
+        true
+    }
+
     fn take_value(&mut self, number: u32, at: u64, rank: u64) -> Verdict {
         let last_rung = self.targets.len() - 1;
         let track = self.trials.entry(number).or_default();

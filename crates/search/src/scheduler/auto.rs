@@ -92,6 +92,16 @@ impl Auto {
         verdict
     }
 
+    /// See [`crate::Scheduler::replace_curve`].
+    pub(super) fn replace_curve(&mut self, number: u32, events: &[Event]) {
+        self.curves.forget(number);
+        // Unlike `observe`, this does not choose again at each rung that the trial has passed.
+        for event in events {
+            self.asha.observe(event);
+            self.curves.observe(event);
+        }
+    }
+
     /// See [`crate::Scheduler::expect_no_more_trials`].
     pub(super) fn expect_no_more_trials(&mut self) {
         self.expects_trials = false;

@@ -97,6 +97,14 @@ impl Pasha {
         verdict
     }
 
+    /// Forgets the learning curve of a trial, but not its scores at the rungs that it has reached.
+    pub(super) fn forget_curve(&mut self, number: u32) {
+        if let Some(track) = self.trials.get_mut(&number) {
+            track.curve.clear();
+            track.last = None;
+        }
+    }
+
     /// Whether all rungs are open, so that rankings are no longer needed.
     fn all_open(&self) -> bool {
         self.top + 1 >= self.asha.targets().len()

@@ -1,7 +1,7 @@
 //! Rebuilds a scheduler from the history of its trials with changed settings, when a sweep gets
 //! larger limits or continues after its end.
 
-use super::{Scheduler, SchedulerError, SchedulerKind};
+use super::{Scheduler, SchedulerError, SchedulerKind, State};
 use crate::{Event, Goal};
 
 impl Scheduler {
@@ -39,6 +39,25 @@ impl Scheduler {
             scheduler.observe(&event);
         }
         Ok(scheduler)
+    }
+
+    /// Replaces all values of a trial that is on its way to a rung. This is for schedulers that
+    /// pause trials, because a replay would lose their latest promotions. A population needs
+    /// neither: it only compares the values at the ends of intervals.
+    pub fn replace_curve(&mut self, number: u32, events: &[Event]) {
+        let bracket = self.bracket_mut(number);
+        if !bracket.is_some_and(|asha| asha.forget_values(number)) {
+            return;
+        }
+
+        match &mut self.state {
+            State::Auto(auto) => return auto.replace_curve(number, events),
+            State::Pasha(pasha) => pasha.forget_curve(number),
+            _ => {}
+        }
+        for event in events {
+            self.observe(event);
+        }
     }
 }
 

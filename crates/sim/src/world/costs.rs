@@ -70,6 +70,14 @@ impl Costs {
         }
     }
 
+    /// The first copy of a trial has won, so the end of that copy is the end of the trial.
+    pub fn note_reinstated(&mut self, id: AttemptId, now: u64) {
+        if let Some(trial) = self.trials.get_mut(&id.trial) {
+            trial.attempt = id.attempt;
+            trial.ended = now;
+        }
+    }
+
     pub fn note_consent(&mut self, trial: TrialId, paused: Attempt) {
         if let Some(trial) = self.trials.get_mut(&trial) {
             trial.consent = paused;

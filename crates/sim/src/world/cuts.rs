@@ -66,6 +66,24 @@ impl World<'_> {
         }
     }
 
+    /// Closes both ends of a worker's connection, and lets no new one open for this time.
+    pub(super) fn close_tunnel(&mut self, worker_index: usize, ms: u64) -> Result<(), String> {
+        if self.silence_left_ms(worker_index) > 0 {
+            return Ok(());
+        }
+
+        let start = self.queue.now();
+        self.cuts[worker_index] = Cut {
+            start,
+            end: start + ms,
+            open: None,
+        };
+        match self.workers[worker_index].connection {
+            Some(connection) => self.break_connection(connection),
+            None => Ok(()),
+        }
+    }
+
     pub(super) fn silence_left_ms(&self, worker_index: usize) -> u64 {
         self.cuts[worker_index].end.saturating_sub(self.queue.now())
     }

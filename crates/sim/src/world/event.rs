@@ -5,6 +5,7 @@ use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::messages::order::{Order, WorkerEvent, WorkerStatus};
 use bonfire_domain::{Digest, Slot, WorkerId};
 
+use super::copies::Choice;
 use super::uploads::Transfer;
 
 #[derive(Clone, Debug)]
@@ -25,6 +26,8 @@ pub(crate) enum Event {
     CheckAll,
     StartIncident,
     CrashLeader,
+    /// The leader has had time to choose between two copies of a trial.
+    CheckChoice(Box<Choice>),
     WorkerPingFails {
         worker_index: usize,
         connection: u64,

@@ -31,6 +31,11 @@ impl World<'_> {
                 let ms = 1_000 + self.draw(14_000);
                 self.cut(worker, ms);
             }
+            // Without the first condition, the draw would change what all other seeds mean.
+            if faults.tunnel_permille > 0 && self.chance(faults.tunnel_permille) {
+                let ms = 1_000 + self.draw(14_000);
+                self.close_tunnel(worker, ms)?;
+            }
             if self.chance(faults.executor_kill_permille) {
                 self.report.executor_kills += 1;
                 let slot = Slot(self.draw(u64::from(self.scenario.slots)) as u16);
@@ -62,6 +67,12 @@ impl World<'_> {
                     self.cut(worker_index, incident.ms);
                     self.workers[worker_index].connection = None; // nobody closes it
                     self.restart_worker(worker_index, incident.ms);
+                }
+                IncidentKind::TunnelAway => self.close_tunnel(worker_index, incident.ms)?,
+                IncidentKind::Sleep => {
+                    self.cut(worker_index, incident.ms);
+                    self.workers[worker_index].sleeps_until = self.queue.now() + incident.ms;
+                    self.copies.note_sleep(worker_index, incident.ms);
                 }
                 IncidentKind::Stop => self.step_session(worker_index, SessionInput::Shutdown)?,
             }

@@ -143,7 +143,11 @@ impl World<'_> {
         match message {
             FromWorker::Closed => self.break_connection(connection),
             FromWorker::Hello(_) if self.workers[worker_index].id != worker => Ok(()),
-            FromWorker::Hello(status) => {
+            FromWorker::Hello(mut status) => {
+                if self.has_bug(PlantedBug::HidesRunTimes) {
+                    status.runs.clear();
+                }
+                self.expect_choices(worker_index);
                 let info = self.workers[worker_index].info();
                 self.step_leader(
                     node,

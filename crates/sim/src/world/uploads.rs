@@ -37,6 +37,13 @@ impl World<'_> {
     /// Starts the next upload of a slot's attempt. If there is none and the attempt has ended,
     /// reports the end.
     pub(super) fn advance(&mut self, worker_index: usize, slot: Slot) -> Result<(), String> {
+        if let Some(attempt) = self.workers[worker_index].attempt(slot)
+            && let Some(end) = attempt.end.clone()
+        {
+            let id = attempt.training.id;
+            self.handle_executor(worker_index, slot, ExecutorEvent::Finished { id, end })?;
+        }
+
         let worker = &mut self.workers[worker_index];
         let executor = &mut worker.slots[usize::from(slot.0)];
         let Some(attempt) = &mut executor.attempt else {

@@ -107,7 +107,9 @@ impl World<'_> {
             incarnation,
         };
         self.queue.after(after, epoch);
-        Ok(())
+
+        self.note_copy(worker_index, &spec, order);
+        self.handle_executor(worker_index, slot, ExecutorEvent::Began { id: order.id })
     }
 
     fn order_end(&mut self, worker_index: usize, slot: Slot, save: bool) {
@@ -174,7 +176,10 @@ impl World<'_> {
                 WorkerEvent::Checkpointed { checkpoint, .. } => {
                     drop(attempt.uploads.add(*checkpoint))
                 }
-                WorkerEvent::Ended { end, .. } => attempt.end = Some(end),
+                WorkerEvent::Ended { end, .. } => {
+                    self.copies.note_end(id, &end, self.queue.now());
+                    attempt.end = Some(end);
+                }
                 evaluation => reports.push(evaluation),
             }
         }

@@ -44,7 +44,7 @@ fn of_program(program: &Program) -> impl Iterator<Item = BlobRef> {
         command: _, files: _, setup: _, env: _, secrets: _, serve: _, by_steps: _, pauses: _, env_names: _, keep: _, metrics: _, image: _,
         image_digest: _, groups: _, checkpoint_files: _, tensorboard: _, workdir: _, data_files: _, streams: _, build: _,
         checkpoint_every: _, reads_in_place: _, wandb: _, parameter_file: _, dots_exponents: _,
-        here: _, account: _, console: _, runs_once: _, idle_limit: _, project_folder: _,
+        here: _, account: _, console: _, runs_once: _, idle_limit: _, project_folder: _, never_resumes: _,
     } = program;
     archive.iter().chain(image_file).copied()
 }

@@ -343,6 +343,12 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         sink.push(root.position_of(files), files, message);
     }
 
+    let resume = "checkpoint.resume";
+    if is_set(resume) {
+        let message = "is only for your own programs; built-in models always resume exactly";
+        sink.push(root.position_of(resume), resume, message);
+    }
+
     for path in program::DATA_KEYS.into_iter().filter(|path| is_set(path)) {
         let message = "is only for your own programs; built-in models read data.dataset";
         sink.push(root.position_of(path), path, message);

@@ -210,7 +210,13 @@ mod tests {
     /// A spec without a program has no place for such a key, so its value would be dropped.
     #[test]
     fn no_key_of_programs_is_forgotten() {
-        let mut refused = vec!["command", "build", "workdir", "checkpoint.files"];
+        let mut refused = vec![
+            "command",
+            "build",
+            "workdir",
+            "checkpoint.files",
+            "checkpoint.resume",
+        ];
         refused.extend(program::DATA_KEYS);
         let warned = PROGRAM_KEYS.map(|(key, _)| key);
         for field in crate::spec::fields::PROGRAM {

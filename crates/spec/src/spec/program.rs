@@ -128,6 +128,10 @@ pub struct Program {
     /// imports from its copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project_folder: Option<String>,
+    /// `checkpoint.resume: false`: checkpoints are only for the export, and each attempt of a trial
+    /// begins from nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub never_resumes: bool,
 }
 
 /// The working directory of the processes that run one trial on one machine.
@@ -189,7 +193,7 @@ impl Program {
 }
 
 /// Keys and groups that programs support.
-pub(super) const KEYS: [&str; 34] = [
+pub(super) const KEYS: [&str; 35] = [
     "kind",
     "version",
     "name",
@@ -219,6 +223,7 @@ pub(super) const KEYS: [&str; 34] = [
     "limits",
     "checkpoint.every",
     "checkpoint.files",
+    "checkpoint.resume",
     "checkpoint.keep",
     "retry",
     "tracking",
@@ -294,6 +299,7 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             (program.workdir == Some(Workdir::Here)).then(|| Here::new(root, spec.retry));
         check_keep(root, program, sink);
         check_checkpoint_files(root, program, sink);
+        check_resume(root, program, sink);
         check_image(root, program, sink);
         data::check(root, program, sink);
     }
@@ -341,6 +347,22 @@ fn check_checkpoint_files(root: &Node, program: &Program, sink: &mut Sink) {
     }
 }
 
+/// Reports the settings that need a trial to continue from its checkpoint.
+fn check_resume(root: &Node, program: &Program, sink: &mut Sink) {
+    if !program.never_resumes {
+        return;
+    }
+    let path = "checkpoint.resume";
+    if program.pauses {
+        let message = "cannot be false with search.scheduler.pause: true, because a paused trial would lose its training. Remove pause, and use auto, asha, median or plateau";
+        sink.push(root.position_of(path), path, message);
+    }
+    if program.here.is_some() {
+        let message = "cannot be false with workdir: here, because a restart would find the old files in your folder, and overwrite them. Remove one of the two keys";
+        sink.push(root.position_of(path), path, message);
+    }
+}
+
 fn is_outside(pattern: &str) -> bool {
     pattern.starts_with(['/', '~']) || pattern.split('/').any(|part| part == "..")
 }
@@ -358,6 +380,11 @@ impl Spec {
                 || program.checkpoint_every.is_some()
                 || self.train.virtual_shards > 0
         })
+    }
+
+    /// See [`Program::never_resumes`].
+    pub fn never_resumes(&self) -> bool {
+        self.program.iter().any(|program| program.never_resumes)
     }
 
     /// Whether its trials run in containers.

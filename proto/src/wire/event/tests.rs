@@ -98,6 +98,10 @@ fn events_round_trip() {
     });
     check_round_trip(WorkerEvent::ListedFiles { id, report });
 
+    let mut count: Box<bonfire_domain::model::training_count::AttemptCount> = Box::default();
+    count.total.steps = Some(7);
+    check_round_trip(WorkerEvent::Counted { id, count });
+
     check_round_trip(WorkerEvent::ImageResolved { id: ID, digest });
     let failures = [
         Failure::Unusable,

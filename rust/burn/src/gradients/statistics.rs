@@ -33,6 +33,12 @@ impl RunningStatistics {
     /// clone, and sees which tensors have changed in the next clone. Frozen weights, which may be
     /// large, are not read.
     pub fn of(model: &impl Module) -> RunningStatistics {
+        RunningStatistics::mark_and_restore(model, || {})
+    }
+
+    /// Calls `while_marked` while the statistics have other shapes, both in `model` and in each
+    /// module that shares them.
+    pub fn mark_and_restore(model: &impl Module, while_marked: impl FnOnce()) -> RunningStatistics {
         /// Gives each untrained tensor another shape, and keeps the original.
         struct ShapeMarker {
             originals: TensorContainer<ParamId>,
@@ -80,6 +86,7 @@ impl RunningStatistics {
             originals: TensorContainer::new(),
         };
         model.clone().map(&mut mark);
+        while_marked();
 
         let mut restore = StatisticsRestorer {
             originals: mark.originals,
@@ -131,13 +138,13 @@ impl RunningStatistics {
         Some(concatenate(swapper.new.into_values().collect())? - old)
     }
 
-    pub fn apply(self, model: &impl Module, changes: Tensor<1>) {
+    pub fn apply(&self, model: &impl Module, changes: Tensor<1>) {
         /// Overwrites a model's statistics with the parts of a vector.
-        struct StatisticsWriter {
-            starts: HashMap<ParamId, usize>,
+        struct StatisticsWriter<'a> {
+            starts: &'a HashMap<ParamId, usize>,
             vector: Tensor<1>,
         }
-        impl ModuleMapper for StatisticsWriter {
+        impl ModuleMapper for StatisticsWriter<'_> {
             fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
                 let Some(start) = self.starts.get(&param.id) else {
                     return param;
@@ -153,10 +160,10 @@ impl RunningStatistics {
                 })
             }
         }
-        if let Some(old) = self.vector {
+        if let Some(old) = self.vector.clone() {
             let changes = move_to(changes, &old.device());
             model.clone().map(&mut StatisticsWriter {
-                starts: self.starts,
+                starts: &self.starts,
                 vector: old + changes,
             });
         }

@@ -16,15 +16,17 @@ use burn::train::{
 };
 
 use super::{LaunchOptions, batches, checkpoint, metrics};
+use crate::checksum;
 use crate::loader::{self, EpochRequest};
 use crate::records::param_ids;
-use crate::stage::{RemainingEpoch, Stage, StateFile, TrainingEnd};
+use crate::stage::{RemainingEpoch, Stage, StateFile, TrainingEnd, VariableChecksum};
 
 /// Time between two reports within an epoch.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// A stopped program has 50 seconds. A validation that goes on for this long is given up, so that
 /// the trained epoch can be saved.
 const VALIDATION_GRACE: Duration = Duration::from_secs(10);
+const CAUSE_OF_OTHER_WEIGHTS: &str = "The workers get the same gradients, so the model, the optimiser or the schedule probably draws random numbers or keeps a state of its own, or the workers have different processors or GPUs, which round differently";
 
 /// One worker's training loop, which trains, validates, reports metrics and saves checkpoints.
 pub(super) struct TrainingLoop<'a, M: LearnerModel> {
@@ -66,10 +68,27 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
                 }
                 end = self.agree_on_end(has_converged)?;
             }
+            self.check_weights()?;
             if self.stage.is_save_due() || end.is_some() {
                 self.save()?;
             }
         }
+    }
+
+    fn check_weights(&mut self) -> Result<()> {
+        self.note_weights();
+        self.stage.compare_weights(CAUSE_OF_OTHER_WEIGHTS, || {
+            vec![VariableChecksum {
+                name: "the model",
+                is_module: true,
+                checksum: checksum::of_module(&self.learner.model()),
+            }]
+        })
+    }
+
+    fn note_weights(&mut self) {
+        self.stage
+            .note_weights(&self.device, || checksum::of_module(&self.learner.model()));
     }
 
     fn write_metric_files(&mut self) -> Result<()> {
@@ -281,6 +300,7 @@ impl<M: LearnerModel> TrainingLoop<'_, M> {
 
     fn save(&mut self) -> Result<()> {
         self.wait_for_metrics()?;
+        self.note_weights();
         self.stage.save(|folder| {
             checkpoint::write(folder, self.learner, &self.components.event_store)?;
             if let Some(kept) = &self.options.kept {

@@ -4,20 +4,20 @@ use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bonfire_trial::Group;
 use burn::lr_scheduler::module_lr_scheduler::ModuleLrScheduler;
 use burn::lr_scheduler::{LrScheduler, LrSchedulerRecord};
 use burn::module::Module;
 use burn::optim::{ModuleOptimizer, OptimizerRecord};
 use burn::store::ModuleRecord;
-use burn::tensor::{Device, Tensor};
 use burn::train::checkpoint::Checkpoint;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::gradients::{RunningStatistics, apply_pending_update};
-use crate::records::{BoxedError, param_ids, with_ids};
-use crate::stage::StateFile;
+use super::copies;
+use super::module::{AnyModule, ModuleVariable};
+use crate::checksum;
+use crate::records::{BoxedError, with_ids};
+use crate::stage::{StateFile, VariableChecksum};
 
 /// Names the variables that [`OwnLoop`](crate::OwnLoop) saves and restores: modules, optimisers,
 /// schedules of the learning rate, and values with serde's traits. A checkpoint has a file with the
@@ -34,7 +34,9 @@ macro_rules! state {
     ($($variable:expr),+ $(,)?) => {{
         #[allow(unused_imports)]
         use $crate::IntoStatePart as _;
-        ::std::vec![$($crate::StateVariable(::std::stringify!($variable), &mut $variable).into_part()),+]
+        ::std::vec![$(
+            ::std::boxed::Box::new($crate::StateVariable(::std::stringify!($variable), &mut $variable)).into_part()
+        ),+]
     }};
 }
 
@@ -45,14 +47,15 @@ pub struct StatePart<'a> {
 }
 
 pub(super) enum PartContent<'a> {
-    Module(&'a mut dyn AnyModule),
+    Module(ModuleVariable<'a>),
     Optimizer(&'a mut ModuleOptimizer),
     Schedule(&'a mut dyn LrScheduler),
     ModuleSchedule(&'a mut ModuleLrScheduler),
     Value(&'a mut dyn AnyValue),
 }
 
-/// For [`state!`]: a variable and its name.
+/// For [`state!`]: a variable and its name. The macro puts it in a `Box`, so that the compiler
+/// prefers the implementations for the box to those for its content.
 pub struct StateVariable<'a, T>(pub &'static str, pub &'a mut T);
 
 /// For [`state!`]. `KIND` only keeps the implementations from overlapping.
@@ -64,10 +67,22 @@ pub trait IntoStatePart<'a, const KIND: u8> {
 impl<'a, T: Serialize + DeserializeOwned> StateVariable<'a, T> {
     /// To burn, a number is also a module, whose record is empty. The compiler prefers this method
     /// to the trait's.
-    pub fn into_part(self) -> StatePart<'a> {
+    #[allow(clippy::boxed_local, reason = "see `StateVariable`")]
+    pub fn into_part(self: Box<Self>) -> StatePart<'a> {
         StatePart {
             name: self.0,
             content: PartContent::Value(self.1),
+        }
+    }
+}
+
+/// The compiler ignores `'static` when it chooses an implementation. A concrete module is `Unpin`,
+/// but the `M: Module` of a generic function is not, and so gets the next implementation.
+impl<'a, M: Module + Unpin + 'static> IntoStatePart<'a, 4> for Box<StateVariable<'a, M>> {
+    fn into_part(self) -> StatePart<'a> {
+        StatePart {
+            name: self.0,
+            content: PartContent::Module(ModuleVariable::Concrete(self.1)),
         }
     }
 }
@@ -76,7 +91,7 @@ impl<'a, M: Module> IntoStatePart<'a, 0> for StateVariable<'a, M> {
     fn into_part(self) -> StatePart<'a> {
         StatePart {
             name: self.0,
-            content: PartContent::Module(self.1),
+            content: PartContent::Module(ModuleVariable::Generic(self.1)),
         }
     }
 }
@@ -111,9 +126,24 @@ impl<'a> IntoStatePart<'a, 3> for StateVariable<'a, ModuleLrScheduler> {
 impl StatePart<'_> {
     pub(super) fn module(&self) -> Option<&dyn AnyModule> {
         match &self.content {
-            PartContent::Module(module) => Some(*module),
+            PartContent::Module(module) => Some(module.get()),
             _ => None,
         }
+    }
+
+    /// `None` for an optimiser or a schedule.
+    pub(super) fn checksum(&self) -> Option<VariableChecksum> {
+        let checksum = match &self.content {
+            PartContent::Module(module) => module.get().checksum(),
+            // The next checkpoint reports a value that cannot be encoded.
+            PartContent::Value(value) => checksum::of_bytes(&value.encode().unwrap_or_default()),
+            _ => return None,
+        };
+        Some(VariableChecksum {
+            name: self.name,
+            is_module: self.module().is_some(),
+            checksum,
+        })
     }
 
     fn ids(&self) -> Vec<u64> {
@@ -135,7 +165,7 @@ impl StatePart<'_> {
     fn write(&self, folder: &Path) -> Result<(), BoxedError> {
         let file = self.file_in(folder);
         match &self.content {
-            PartContent::Module(module) => module.record().save(file)?,
+            PartContent::Module(module) => module.get().record().save(file)?,
             PartContent::Optimizer(optimizer) => optimizer.save(file)?,
             PartContent::Schedule(schedule) => Checkpoint::save(schedule.to_record(), file)?,
             PartContent::ModuleSchedule(schedule) => Checkpoint::save(schedule.to_record(), file)?,
@@ -147,9 +177,9 @@ impl StatePart<'_> {
     fn read(&mut self, folder: &Path, ids: &HashMap<u64, u64>) -> Result<(), BoxedError> {
         let file = self.file_in(folder);
         match &mut self.content {
-            PartContent::Module(module) => {
-                module.restore(ModuleRecord::from_bytes(with_ids(&file, ids)?)?)?
-            }
+            PartContent::Module(module) => module
+                .get_mut()
+                .restore(ModuleRecord::from_bytes(with_ids(&file, ids)?)?)?,
             PartContent::Optimizer(optimizer) => {
                 **optimizer = optimizer
                     .clone()
@@ -166,7 +196,10 @@ impl StatePart<'_> {
 }
 
 pub(super) fn write(parts: &[StatePart<'_>], folder: &Path) -> Result<StateFile, BoxedError> {
-    let mut saved = StateFile::default();
+    let mut saved = StateFile {
+        modules: copies::forms_of(parts),
+        ..StateFile::default()
+    };
     for part in parts {
         part.write(folder)
             .map_err(|e| format!("{}: {e}", part.name))?;
@@ -177,6 +210,8 @@ pub(super) fn write(parts: &[StatePart<'_>], folder: &Path) -> Result<StateFile,
 
 pub(super) fn read(parts: &mut [StatePart<'_>], folder: &Path) -> Result<(), BoxedError> {
     let saved = StateFile::read(folder)?;
+    copies::restore_forms(parts, &saved)?;
+
     let mut ids = HashMap::new();
     for part in &*parts {
         let name = part.name;
@@ -184,71 +219,13 @@ pub(super) fn read(parts: &mut [StatePart<'_>], folder: &Path) -> Result<(), Box
             .parts
             .get(name)
             .ok_or_else(|| format!("it has no {name}, which state! names: submit a new sweep"))?;
-        let new = part.ids();
-        // burn would load nothing into an `Option` that is `None`.
-        if old.len() != new.len() {
-            return Err(format!("its {name} has {} tensors, but the program's has {}: create the whole module before the loop", old.len(), new.len()).into());
-        }
-        ids.extend(old.iter().copied().zip(new));
+        ids.extend(old.iter().copied().zip(part.ids()));
     }
     for part in parts {
         part.read(folder, &ids)
             .map_err(|e| format!("{}: {e}", part.name))?;
     }
     Ok(())
-}
-
-/// What the loop needs of a module. burn's `Module` cannot be a trait object.
-pub(super) trait AnyModule {
-    fn device(&self) -> Option<Device>;
-    fn ids(&self) -> Vec<u64>;
-    fn record(&self) -> ModuleRecord;
-    fn restore(&mut self, record: ModuleRecord) -> Result<(), BoxedError>;
-    fn synchronize(&mut self, group: &mut Group) -> bonfire_trial::Result<()>;
-    fn apply_pending_update(&self);
-    fn statistics(&self) -> RunningStatistics;
-    fn take_changes(&self, before: &RunningStatistics) -> Option<Tensor<1>>;
-    fn apply_changes(&self, before: RunningStatistics, changes: Tensor<1>);
-}
-
-impl<M: Module> AnyModule for M {
-    fn device(&self) -> Option<Device> {
-        self.devices().into_iter().next()
-    }
-
-    fn ids(&self) -> Vec<u64> {
-        param_ids(self)
-    }
-
-    fn record(&self) -> ModuleRecord {
-        self.clone().into_record()
-    }
-
-    fn restore(&mut self, record: ModuleRecord) -> Result<(), BoxedError> {
-        *self = self.clone().try_load_record(record)?;
-        Ok(())
-    }
-
-    fn synchronize(&mut self, group: &mut Group) -> bonfire_trial::Result<()> {
-        *self = crate::synchronize(self.clone(), group)?;
-        Ok(())
-    }
-
-    fn apply_pending_update(&self) {
-        apply_pending_update(self);
-    }
-
-    fn statistics(&self) -> RunningStatistics {
-        RunningStatistics::of(self)
-    }
-
-    fn take_changes(&self, before: &RunningStatistics) -> Option<Tensor<1>> {
-        before.take_changes(self)
-    }
-
-    fn apply_changes(&self, before: RunningStatistics, changes: Tensor<1>) {
-        before.apply(self, changes);
-    }
 }
 
 pub(super) trait AnyValue {

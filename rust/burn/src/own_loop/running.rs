@@ -1,12 +1,18 @@
-//! A hand-written loop between its first and its last call of `next_epoch`.
+//! A hand-written loop between its first and its last call of `next_epoch` or `next_step`.
 
+mod steps;
+mod values;
+
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use bonfire_trial::{Error, Position, Result, Shard};
 use burn::data::dataloader::DataLoader;
 use burn::tensor::Device;
 
+use super::module::AnyModule;
 use super::parts::{self, PartContent, StatePart};
 use super::step::ShardedStep;
 use crate::fingerprint::mix;
@@ -14,13 +20,27 @@ use crate::loader::{self, ShardRows};
 use crate::records::copy_if_present;
 use crate::stage::{RemainingEpoch, Stage, TrainingEnd};
 
+/// The coordinator shows this topic with the trial's `exact`, and not as a warning.
+const UNCHECKED_STATE: &str = "unchecked-state";
+const CAUSE_OF_OTHER_WEIGHTS: &str = "The loop probably decides by a value that only one worker has, such as the loss of that worker's rows or a random number: use OwnLoop::mean for the loss, and OwnLoop::shared_seed for the number. Different processors or GPUs may also round differently";
+
 pub(super) struct RunningLoop<'a, O> {
     pub stage: Stage,
     /// `None` with one virtual shard, and between the steps.
     pub step: Option<ShardedStep>,
     /// Whether `next_batch` has got values that begin anew in each epoch.
-    pub has_sums: bool,
-    train: &'a dyn DataLoader<O>,
+    has_sums: bool,
+    /// Whether this epoch has taken these values from a checkpoint.
+    has_restored_sums: bool,
+    /// Whether the program has called `mean`.
+    has_means: bool,
+    /// In a loop of steps: whether the program has called `log` in this step.
+    has_logged: Cell<bool>,
+    /// See `OwnLoop::seed` and `OwnLoop::shared_seed`.
+    pub seed: u64,
+    pub shared_seed: u64,
+    /// `None` in a loop of steps.
+    train: Option<&'a dyn DataLoader<O>>,
     device: Device,
     /// See `OwnLoop::keep_file`.
     files: Vec<PathBuf>,
@@ -30,6 +50,9 @@ pub(super) struct RunningLoop<'a, O> {
     epoch: Option<RemainingEpoch<'a, O>>,
     /// The number of batches that were taken from `epoch`.
     taken: usize,
+    /// Whether the program is between the calls that begin and end a step.
+    is_in_step: bool,
+    saved_at: Instant,
 }
 
 pub(super) enum BatchOutcome<O> {
@@ -41,14 +64,14 @@ pub(super) enum BatchOutcome<O> {
 impl<'a, O> RunningLoop<'a, O> {
     pub fn start(
         mut stage: Stage,
-        train: &'a dyn DataLoader<O>,
+        train: Option<&'a dyn DataLoader<O>>,
         files: Vec<PathBuf>,
         parts: &mut [StatePart<'_>],
     ) -> Result<Self> {
         let device = parts.iter().find_map(|part| part.module()?.device());
         let device = device
             .ok_or_else(|| Error::new("state! names no module with weights: add the model"))?;
-        stage.train = loader::handle_of(train);
+        stage.train = train.and_then(loader::handle_of);
         let optimizers = parts
             .iter()
             .filter(|part| matches!(part.content, PartContent::Optimizer(_)))
@@ -69,10 +92,14 @@ impl<'a, O> RunningLoop<'a, O> {
                     Ok(copy_if_present(&place_in(folder, number, file), file)?)
                 })?;
             }
+            if !stage.trial.is_by_hand() {
+                let text = "the loop has restarted, and a generator, a counter or another variable outside state! has then begun anew: test for that with bonfire validate --rehearse";
+                stage.trial.warn(UNCHECKED_STATE, text)?;
+            }
         } else {
             for part in &mut *parts {
                 if let PartContent::Module(module) = &mut part.content {
-                    module.synchronize(&mut stage.group)?;
+                    module.get_mut().synchronize(&mut stage.group)?;
                 }
             }
         }
@@ -86,12 +113,19 @@ impl<'a, O> RunningLoop<'a, O> {
             stage,
             step: None,
             has_sums: false,
+            has_restored_sums: false,
+            has_means: false,
+            has_logged: Cell::new(false),
+            seed: 0,
+            shared_seed: 0,
             files,
             train,
             device,
             names,
             epoch: None,
             taken: 0,
+            is_in_step: false,
+            saved_at: Instant::now(),
         })
     }
 
@@ -113,6 +147,7 @@ impl<'a, O> RunningLoop<'a, O> {
         apply_pending_updates(parts);
         self.stage.state.count_epoch();
         let end = self.stage.agree_on_end(self.stage.state.has_ended_early)?;
+        self.check_weights(parts)?;
         if self.stage.is_save_due() || end.is_some() {
             self.save(parts)?;
         }
@@ -121,12 +156,28 @@ impl<'a, O> RunningLoop<'a, O> {
 
     /// Gives the program's code outside the steps the same random numbers, with and without a
     /// restart.
-    pub fn seed_outside_steps(&self) {
-        let state = &self.stage.state;
-        self.device.seed(mix(
-            mix(state.seed, state.epochs as u64),
-            u64::from(self.epoch.is_some()),
-        ));
+    pub fn seed_outside_steps(&mut self) {
+        self.is_in_step = false;
+        let seed = mix(self.seed_of_epoch(), u64::from(self.epoch.is_some()));
+        self.device.seed(seed);
+        self.shared_seed = mix(seed, 0);
+        self.seed = self.shared_seed;
+    }
+
+    /// `shard_seed`: `None` on a worker without a shard. The program's seeds differ from the
+    /// device's, because the program may use the same kind of generator as burn.
+    fn seed_pass(&mut self, shard_seed: Option<u64>) {
+        self.is_in_step = true;
+        let batches_done = self.stage.state.batches_done as u64;
+        self.shared_seed = mix(!self.seed_of_epoch(), batches_done);
+        self.seed = shard_seed.map_or(self.shared_seed, |seed| mix(seed, 0));
+        if let Some(seed) = shard_seed {
+            self.device.seed(seed);
+        }
+    }
+
+    fn seed_of_epoch(&self) -> u64 {
+        mix(self.stage.state.seed, self.stage.state.epochs as u64)
     }
 
     /// `accumulation`: the number of batches between which no checkpoint may come.
@@ -159,6 +210,10 @@ impl<'a, O> RunningLoop<'a, O> {
 
         if self.taken > 0 && self.stage.state.batches_done.is_multiple_of(accumulation) {
             let is_stopped = self.stage.agree_on_end(false)?.is_some();
+            // After a restart, all workers have the first worker's weights again.
+            if is_stopped {
+                self.check_weights(parts)?;
+            }
             if self.stage.is_save_due() || is_stopped {
                 self.save(parts)?;
             }
@@ -177,7 +232,27 @@ impl<'a, O> RunningLoop<'a, O> {
         self.load(shard)
     }
 
+    /// All workers must call this at the same step.
+    fn check_weights(&mut self, parts: &[StatePart<'_>]) -> Result<()> {
+        self.note_weights(parts);
+        self.stage.compare_weights(CAUSE_OF_OTHER_WEIGHTS, || {
+            // The sums of an epoch rightly differ between the workers.
+            let lasting = parts.iter().filter(|part| self.names.contains(&part.name));
+            lasting.filter_map(StatePart::checksum).collect()
+        })
+    }
+
+    fn note_weights(&mut self, parts: &[StatePart<'_>]) {
+        self.stage.note_weights(&self.device, || {
+            // `next_epoch` and `next_batch` may name the modules in different orders.
+            let modules = parts.iter().filter_map(StatePart::module);
+            modules.map(AnyModule::checksum).fold(0, u64::wrapping_add)
+        });
+    }
+
     fn save(&mut self, parts: &[StatePart<'_>]) -> Result<()> {
+        self.note_weights(parts);
+        self.saved_at = Instant::now();
         self.stage.save(|folder| {
             for (number, file) in self.files.iter().enumerate() {
                 let copied = copy_if_present(file, &place_in(folder, number, file));
@@ -213,10 +288,17 @@ impl<'a, O> RunningLoop<'a, O> {
                 .read_checkpoint(|folder| parts::read(parts, folder))?;
         }
         self.has_sums = parts.len() > self.names.len();
+        self.has_restored_sums = is_continued && self.has_sums;
         self.stage.state.lacks_train_metrics = is_continued && !self.has_sums;
-        self.epoch = Some(self.stage.begin_epoch(self.train)?);
+        self.epoch = Some(self.stage.begin_epoch(self.loader()?)?);
         self.taken = 0;
         Ok(())
+    }
+
+    fn loader(&self) -> Result<&'a dyn DataLoader<O>> {
+        self.train.ok_or_else(|| {
+            Error::new("a loop of OwnLoop::steps has no batches: use next_step alone")
+        })
     }
 
     fn load(&mut self, shard: Option<Shard>) -> Result<BatchOutcome<O>> {
@@ -232,10 +314,11 @@ impl<'a, O> RunningLoop<'a, O> {
                 rows: vec![0; 2],
                 seed: 0,
             };
-            return loader::load_shard(self.train, filler).map(BatchOutcome::Input);
+            self.seed_pass(None);
+            return loader::load_shard(self.loader()?, filler).map(BatchOutcome::Input);
         };
         let input = loader::next_input(&mut *epoch.inputs)?;
-        self.device.seed(shard.seed);
+        self.seed_pass(Some(shard.seed));
         Ok(BatchOutcome::Input(input))
     }
 

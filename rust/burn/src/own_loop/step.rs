@@ -6,7 +6,8 @@ use burn::module::Module;
 use burn::optim::GradientsParams;
 use burn::tensor::Tensor;
 
-use super::parts::{AnyModule, StatePart};
+use super::module::{AnyModule, have_common_id};
+use super::parts::StatePart;
 use crate::gradients::{GradientMean, RunningStatistics, read, upload};
 
 pub(super) struct ShardedStep {
@@ -17,25 +18,52 @@ pub(super) struct ShardedStep {
     pub is_averaged: bool,
     /// Of the shards so far.
     mean: Option<GradientMean>,
-    /// Of all modules, because a module also runs in the passes of other modules, as the generator
-    /// of a GAN does.
-    statistics: Vec<(&'static str, RunningStatistics)>,
-    /// For each shard so far, the changes in each module that has statistics.
-    changes: Vec<Vec<Tensor<1>>>,
+    /// Of all training modules, because a module also runs in the passes of other modules, as the
+    /// generator of a GAN does.
+    statistics: Vec<ModuleStatistics>,
+    /// For each shard so far, what the body has given to `mean`.
+    values: Vec<Vec<f32>>,
+}
+
+/// The running statistics of one module in `state!`.
+struct ModuleStatistics {
+    name: &'static str,
+    ids: Vec<u64>,
+    before: RunningStatistics,
+    /// For each shard so far, the changes that are not averaged yet.
+    changes: Vec<Option<Tensor<1>>>,
 }
 
 impl ShardedStep {
     pub fn new(batch: Batch, parts: &[StatePart<'_>]) -> ShardedStep {
-        let statistics = parts
-            .iter()
-            .filter_map(|part| Some((part.name, part.module()?.statistics())));
+        let mut statistics = Vec::new();
+        let mut modules: Vec<&dyn AnyModule> = Vec::new();
+        for part in parts {
+            let Some(module) = part.module().filter(|module| module.is_training()) else {
+                continue;
+            };
+            let ids = module.ids();
+            let is_clone = modules
+                .iter()
+                .any(|other| other.ids() == ids && other.shares_statistics_with(module));
+            let before = module.statistics();
+            if !is_clone && before.length() > 0 {
+                modules.push(module);
+                statistics.push(ModuleStatistics {
+                    name: part.name,
+                    ids,
+                    before,
+                    changes: Vec::new(),
+                });
+            }
+        }
         ShardedStep {
             batch,
             shard: 0,
             is_averaged: false,
             mean: None,
-            statistics: statistics.collect(),
-            changes: Vec::new(),
+            statistics,
+            values: Vec::new(),
         }
     }
 
@@ -69,7 +97,52 @@ impl ShardedStep {
             return Ok(None);
         }
         let (gradients, _) = mean.finish(module, group)?;
+        self.average_statistics_of(module, group)?;
         Ok(Some(gradients))
+    }
+
+    /// The rest of the body may evaluate or copy the module, which must then have the statistics of
+    /// the whole batch.
+    fn average_statistics_of(&mut self, module: &dyn AnyModule, group: &mut Group) -> Result<()> {
+        let ids = module.ids();
+        let mut related = self
+            .statistics
+            .iter_mut()
+            .filter(|statistics| have_common_id(&statistics.ids, &ids));
+        // A part of a module, or one of two training copies, has to wait for `finish_shard`.
+        let (Some(statistics), None) = (related.next(), related.next()) else {
+            return Ok(());
+        };
+        if statistics.ids != ids {
+            return Ok(());
+        }
+
+        statistics.take_changes(module);
+        let changes = mean_changes(std::slice::from_ref(statistics), &self.batch, group)?;
+        statistics.apply(module, changes);
+        statistics.before = module.statistics();
+        statistics.changes = vec![None; self.shard];
+        Ok(())
+    }
+
+    /// The mean of a value over the shards of the batch. Before this worker's last shard, the value
+    /// itself.
+    pub fn mean(&mut self, value: f64, group: &mut Group) -> Result<f64> {
+        self.values.resize(self.shard + 1, Vec::new());
+        let call = self.values[self.shard].len();
+        self.values[self.shard].push(value as f32);
+        if !self.is_at_last_shard() {
+            return Ok(value);
+        }
+
+        let mut shards = self.values.iter();
+        let mean = group.mean(&self.batch, 1, |_| {
+            let value = shards.next().and_then(|values| values.get(call));
+            value.map(|value| vec![*value]).ok_or_else(|| {
+                Error::new("within a step, OwnLoop::mean needs the value of each virtual shard: call mean before average")
+            })
+        })?;
+        Ok(mean[0].into())
     }
 
     /// Must follow each run of the body. Returns the step, unless the step is complete.
@@ -83,45 +156,61 @@ impl ShardedStep {
                 "with several workers or virtual shards, each pass must give its gradients to OwnLoop::average before the optimiser's step",
             ));
         }
-        let mut changes = Vec::new();
-        for (name, before) in &self.statistics {
-            changes.extend(module_named(parts, name)?.take_changes(before));
+        for statistics in &mut self.statistics {
+            statistics.take_changes(module_named(parts, statistics.name)?);
         }
-        let has_statistics = !changes.is_empty();
-        self.changes.push(changes);
         if !self.is_at_last_shard() {
             self.shard += 1;
             self.is_averaged = false;
             return Ok(Some(self));
         }
-        if has_statistics {
-            self.apply_mean_changes(parts, group)?;
+
+        if !self.statistics.is_empty() {
+            let mut mean = mean_changes(&self.statistics, &self.batch, group)?;
+            for statistics in &self.statistics {
+                let changes = mean.drain(..statistics.before.length()).collect();
+                statistics.apply(module_named(parts, statistics.name)?, changes);
+            }
         }
         Ok(None)
     }
+}
 
-    fn apply_mean_changes(self, parts: &[StatePart<'_>], group: &mut Group) -> Result<()> {
-        let length = self
-            .statistics
-            .iter()
-            .map(|(_, before)| before.length())
-            .sum();
-        let mut shards = self.changes.into_iter();
-        let mut mean = group.mean(&self.batch, length, |_| {
-            Ok(shards.next().into_iter().flatten().flat_map(read).collect())
-        })?;
-        for (name, before) in self.statistics {
-            let changes: Vec<_> = mean.drain(..before.length()).collect();
-            // A clone of a module shares the statistics. The clone has seen no change, and must not
-            // undo the original's.
-            if changes.iter().any(|change| *change != 0.0)
-                && let Some(device) = before.device()
-            {
-                module_named(parts, name)?.apply_changes(before, upload(changes, &device));
-            }
-        }
-        Ok(())
+impl ModuleStatistics {
+    fn take_changes(&mut self, module: &dyn AnyModule) {
+        self.changes.push(module.take_changes(&self.before));
     }
+
+    fn changes_of(&self, shard: usize) -> Vec<f32> {
+        let changes = self.changes.get(shard).cloned().flatten();
+        changes.map_or_else(|| vec![0.0; self.before.length()], read)
+    }
+
+    fn apply(&self, module: &dyn AnyModule, changes: Vec<f32>) {
+        // Two modules may share a layer. The second module has seen no change, and must not undo
+        // the first module's.
+        if changes.iter().any(|change| *change != 0.0)
+            && let Some(device) = self.before.device()
+        {
+            module.apply_changes(&self.before, upload(changes, &device));
+        }
+    }
+}
+
+/// One vector with the mean changes of all these modules.
+fn mean_changes(
+    modules: &[ModuleStatistics],
+    batch: &Batch,
+    group: &mut Group,
+) -> Result<Vec<f32>> {
+    let length = modules.iter().map(|module| module.before.length()).sum();
+    let mut shard = 0;
+    group.mean(batch, length, |_| {
+        let changes = modules.iter().flat_map(|module| module.changes_of(shard));
+        let changes = changes.collect();
+        shard += 1;
+        Ok(changes)
+    })
 }
 
 fn module_named<'a>(parts: &'a [StatePart<'_>], name: &str) -> Result<&'a dyn AnyModule> {

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::finished::{OpenCheckpoint, StageStart};
-use super::{ROWS_DIFFER, Stage, StateFile, TrainingState};
+use super::{LengthUnit, ROWS_DIFFER, Stage, StateFile, TrainingState};
 use crate::loader::{self, EpochRequest, draw_random_bits};
 use crate::records::BoxedError;
 
@@ -82,10 +82,13 @@ impl Stage {
             self.trial.warn("build-changed", &text)?;
         }
         if self.trial.rank() == 0 {
-            println!(
-                "continues after step {}: {} epochs and {} rows are done",
-                state.step, state.epochs, state.rows_done
-            );
+            match self.unit {
+                LengthUnit::Epochs => println!(
+                    "continues after step {}: {} epochs and {} rows are done",
+                    state.step, state.epochs, state.rows_done
+                ),
+                LengthUnit::Steps => println!("continues after step {}", state.step),
+            }
         }
         Ok(())
     }

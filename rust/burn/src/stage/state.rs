@@ -1,6 +1,6 @@
 //! The file `state.json` of a checkpoint.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
@@ -66,6 +66,16 @@ pub struct FirstPass {
     pub gradient: Fingerprint,
 }
 
+/// What burn's record of a module lacks.
+#[derive(PartialEq, Serialize, Deserialize)]
+pub struct ModuleForm {
+    /// False for the result of `valid()`.
+    pub is_training: bool,
+    /// The other modules in `state!` whose running statistics change together with this module's,
+    /// as those of a clone do.
+    pub shares_with: BTreeSet<String>,
+}
+
 /// The content of a checkpoint's `state.json`.
 #[derive(Default, Serialize, Deserialize)]
 pub struct StateFile {
@@ -80,6 +90,9 @@ pub struct StateFile {
     /// The parts of a hand-written loop by their names, each with the ids of its parameters.
     #[serde(default)]
     pub parts: BTreeMap<String, Vec<u64>>,
+    /// The modules among these parts. Empty in checkpoints of older versions.
+    #[serde(default)]
+    pub modules: BTreeMap<String, ModuleForm>,
 }
 
 impl TrainingState {

@@ -120,6 +120,8 @@ impl SlotSupervisors {
             }
             (ExecutorMessage::Started { step }, Some(id)) => {
                 self.reports.with(|reports| reports.begin(id, step));
+                let event = ExecutorEvent::Began { id };
+                return vec![SessionInput::Executor { slot, event }];
             }
             (ExecutorMessage::Listening { address }, Some(id)) => {
                 if let Some(attempt) = self.attempt(slot, id) {
@@ -145,6 +147,9 @@ impl SlotSupervisors {
             }
             (ExecutorMessage::ListedFiles(report), Some(id)) => {
                 return vec![event_input(slot, WorkerEvent::ListedFiles { id, report })];
+            }
+            (ExecutorMessage::Counted(count), Some(id)) => {
+                return vec![event_input(slot, WorkerEvent::Counted { id, count })];
             }
             (ExecutorMessage::Imported(packages), Some(id)) => {
                 return vec![event_input(slot, WorkerEvent::Imported { id, packages })];

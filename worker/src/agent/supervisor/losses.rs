@@ -11,6 +11,7 @@ pub(super) struct ProgramAtRisk {
     /// Whether the attempt has started from a checkpoint.
     has_resumed: bool,
     may_start_over: bool,
+    never_resumes: bool,
 }
 
 impl ProgramAtRisk {
@@ -20,6 +21,7 @@ impl ProgramAtRisk {
             label: order.label.clone(),
             has_resumed: order.from.is_some(),
             may_start_over: spec.may_start_over(),
+            never_resumes: spec.never_resumes(),
         })
     }
 }
@@ -36,6 +38,11 @@ impl SlotSupervisors {
 
             let label = &program.label;
             let has_saved = !attempt.uploads.is_done() || !attempt.uploads.published().is_empty();
+            if program.never_resumes {
+                tracing::warn!("{label} has checkpoint.resume: false, and loses all its work");
+                continue;
+            }
+
             // Only the first member knows whether there is a checkpoint, so the others assume one.
             if program.has_resumed || has_saved || attempt.id.attempt.member() > 0 {
                 tracing::warn!(

@@ -202,6 +202,11 @@ impl SlotSupervisors {
             return inputs;
         };
 
+        if let Some(end) = supervisor.attempt_mut(id).and_then(|a| a.end.clone()) {
+            let event = ExecutorEvent::Finished { id, end };
+            inputs.push(SessionInput::Executor { slot, event });
+        }
+
         let is_finished = |attempt: &mut ActiveAttempt| {
             let is_busy = !attempt.uploads.is_done()
                 || attempt.output_upload.is_some()

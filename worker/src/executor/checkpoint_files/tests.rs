@@ -17,6 +17,7 @@ fn manifest() -> CheckpointManifest {
         numerics: "class".into(),
         exact: true,
         threads: Some(1),
+        trained: None,
         metrics: vec![],
         parts: vec![],
     }

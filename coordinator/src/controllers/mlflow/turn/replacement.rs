@@ -1,7 +1,9 @@
-//! Replaces the run of a trial that has ended before it reached the last step of a lost attempt.
+//! Replaces a run that has values which do not count, because MLflow cannot delete a value:
 //!
-//! MLflow shows the value at the highest step as a run's result, and cannot delete a value. Such a
-//! run would show the lost attempt's value for ever.
+//! - The trial has ended before it reached the last step of a lost attempt. MLflow shows the value
+//!   at the highest step as a run's result.
+//! - An attempt was overruled after the run was created. The run may have that attempt's values,
+//!   and may lack values of the first copy that did not count at the time.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +20,27 @@ use crate::controllers::mlflow::server::Server;
 use crate::tracking::tracker::Points;
 
 const REPLACED: &str = "replaced";
+/// The tag with the attempts that were already overruled when the run was created.
+pub(super) const OVERRULED_TAG: &str = "bonfire.overruled";
+
+/// Marks the run as replaced if an attempt was overruled after the run was created. `run` then has
+/// no id, so that a new run is created.
+pub(super) async fn replace_if_overruled(
+    server: &Server,
+    wanted: &RunDescription,
+    run: &mut RunProgress,
+) -> Result<(), Failure> {
+    let Some(id) = run.id.clone() else {
+        return Ok(());
+    };
+    let known = match run.known.take() {
+        Some(known) => *known,
+        None => server.run(&id).await?.into(),
+    };
+
+    let is_misleading = !known.has_tag(OVERRULED_TAG, &wanted.overruled);
+    replace_if(is_misleading, server, wanted, known, run).await
+}
 
 /// Marks the run as replaced if it has steps beyond the trial's last steps. `run` then has no id,
 /// so that a new run is created.
@@ -37,7 +60,16 @@ pub(super) async fn replace_if_misleading(
         own_step.is_some_and(|own_step| metric.step() > Some(*own_step))
     });
 
-    let known = KnownRun::from(remote);
+    replace_if(is_misleading, server, wanted, remote.into(), run).await
+}
+
+async fn replace_if(
+    is_misleading: bool,
+    server: &Server,
+    wanted: &RunDescription,
+    known: KnownRun,
+    run: &mut RunProgress,
+) -> Result<(), Failure> {
     // The run is already marked if the answer to the last request below was lost.
     if !known.has_tag(RUN_KEY_TAG, REPLACED) {
         if !is_misleading || known.is_deleted {
@@ -45,7 +77,7 @@ pub(super) async fn replace_if_misleading(
             return Ok(());
         }
 
-        server.set_status(&id, "KILLED", wanted.ended).await?;
+        server.set_status(&known.id, "KILLED", wanted.ended).await?;
         let batch = Batch {
             tags: vec![
                 pair("mlflow.runName", &format!("{} ({REPLACED})", wanted.name)),
@@ -54,7 +86,7 @@ pub(super) async fn replace_if_misleading(
             ],
             ..Batch::default()
         };
-        server.log(&id, &batch).await?;
+        server.log(&known.id, &batch).await?;
     }
 
     *run = RunProgress::default();

@@ -12,7 +12,7 @@ use bonfire_store::segment::AttemptReports;
 use serde_json::json;
 
 use super::progress::{RunProgress, SweepProgress};
-use super::replacement::replace_if_misleading;
+use super::replacement::{OVERRULED_TAG, replace_if_misleading, replace_if_overruled};
 use crate::controllers::mlflow::MlflowParts;
 use crate::controllers::mlflow::description::{
     NOTE_TAG, RUN_KEY_TAG, RunDescription, experiment_name, sweep_tag,
@@ -109,6 +109,9 @@ impl Target {
                 .iter()
                 .map(|parent| tag("mlflow.parentRunId", parent)),
         );
+        if !wanted.overruled.is_empty() {
+            tags.push(tag(OVERRULED_TAG, &wanted.overruled));
+        }
         let mut body = json!({
             "experiment_id": self.experiment,
             "run_name": wanted.name,
@@ -144,6 +147,9 @@ impl Target {
             self.stored_values(id).await?
         };
 
+        if !wanted.overruled.is_empty() {
+            replace_if_overruled(&self.server, &wanted, run).await?;
+        }
         let may_have_lost_values =
             trial.attempt.without_member().0 > 1 || self.parts.restore_mark.0 != 0;
         if wanted.ended.is_some() && may_have_lost_values && !sweep.spec.is_external() {
@@ -249,8 +255,14 @@ impl Target {
         let mut trials = chain(&self.cluster, id);
         trials.reverse();
 
-        let ids = trials.iter().map(|(trial, _)| *trial).collect();
-        let series = self.parts.tracker.find(ids).await.map_err(Failure::other)?;
+        let ids: Vec<TrialId> = trials.iter().map(|(trial, _)| *trial).collect();
+        let overruled = self.cluster.overruled_attempts(&ids);
+        let series = self
+            .parts
+            .tracker
+            .find(ids, overruled)
+            .await
+            .map_err(Failure::other)?;
         let stored = trials
             .into_iter()
             .zip(series)

@@ -119,6 +119,10 @@ impl Cluster {
                 self.record_step_files(id, *report);
                 vec![]
             }
+            WorkerEvent::Counted { id, count } => {
+                self.record_count(id, *count);
+                vec![]
+            }
             WorkerEvent::Imported { id, packages } => {
                 self.set_packages(id, packages);
                 vec![]
@@ -281,14 +285,19 @@ impl Cluster {
         }
 
         self.library.blobs.add_references(&digests);
+        let mut is_progress = true;
         if let Ok(sweep) = self.sweep_mut(id.sweep) {
             sweep.count_save(id.number, checkpoint.step);
+            // A script that always begins anew, saves and then fails would be retried for ever.
+            is_progress = !sweep.spec.never_resumes();
         }
         if let Ok(trial) = self.sweep_mut(id.sweep).and_then(|s| s.live_mut(id.number)) {
             let unloadable = trial.checkpoints.pop_if(|_| replaces_newest);
             trial.checkpoints.push(checkpoint);
             trial.checkpoints.sort_by_key(|c| c.step);
-            trial.faults = 0;
+            if is_progress {
+                trial.faults = 0;
+            }
             self.release_checkpoints(unloadable.as_slice());
         }
 
@@ -298,6 +307,7 @@ impl Cluster {
 
     /// Removes the checkpoints that the retention policy does not keep.
     pub(in crate::cluster) fn retain_checkpoints(&mut self, id: TrialId) {
+        self.release_earlier_checkpoints(id);
         let Ok(sweep) = self.sweep_mut(id.sweep) else {
             return;
         };

@@ -32,6 +32,7 @@ impl Cluster {
         }
 
         let sweep = self.sweep_mut(id.trial.sweep).ok()?;
+        let resumable_step = sweep.resumable_step(sweep.live_trial(id.trial.number)?);
         let trial = sweep.live_mut(id.trial.number).ok()?;
         let record = trial
             .history
@@ -55,7 +56,7 @@ impl Cluster {
         } else {
             EVICTIONS_MAX
         };
-        let evictions = trial.evictions_without_progress();
+        let evictions = trial.evictions_without_progress(resumable_step);
         // A trial that has started again meanwhile, or was paused, gets another chance.
         if evictions < evictions_max || trial.state != TrialState::Pending {
             return None;
@@ -71,15 +72,14 @@ impl Cluster {
 
 impl Trial {
     /// Whether one more eviction could fail the trial.
-    pub(crate) fn may_fail_at_next_eviction(&self) -> bool {
-        self.evictions_without_progress() + 1 >= OVER_LIMIT_MAX
+    pub(crate) fn may_fail_at_next_eviction(&self, resumable_step: u64) -> bool {
+        self.evictions_without_progress(resumable_step) + 1 >= OVER_LIMIT_MAX
     }
 
-    fn evictions_without_progress(&self) -> usize {
-        let step = self.last_checkpoint().map_or(0, |c| c.step);
+    fn evictions_without_progress(&self, resumable_step: u64) -> usize {
         let is_eviction = |record: &&AttemptRecord| {
             let end = record.ended.as_ref().map(|(_, end)| end);
-            record.from_step == step
+            record.from_step == resumable_step
                 && matches!(end, Some(AttemptEnd::Failed { failure, .. }) if *failure == Failure::Evicted)
         };
         self.history.iter().filter(is_eviction).count()

@@ -164,6 +164,10 @@ impl Cluster {
         end: AttemptEnd,
         at: WallMs,
     ) -> Vec<Effect> {
+        if self.is_overruled(id) {
+            self.fleet.free_slot(worker, id);
+            return vec![];
+        }
         if !self.is_group(id.trial) {
             return self.end_attempt(worker, id, end, at);
         }

@@ -67,6 +67,21 @@ impl Cluster {
         Some(interruptions.entry(id.trial.number).or_default())
     }
 
+    /// See [`Command::HoldForOwner`](crate::messages::command::Command::HoldForOwner).
+    pub(in crate::cluster) fn hold_for_owner(&mut self, id: SweepId) -> Outcome {
+        let sweep = self.sweep_mut(id)?;
+        for number in sweep.overwritten_by_resume() {
+            // A trial that is still stopping is judged when its attempt ends, because the trial
+            // may yet save a checkpoint.
+            let trial = sweep.live_mut(number)?;
+            if trial.state == TrialState::Paused {
+                trial.reason = Some("somebody other than its owner has resumed its sweep".into());
+                sweep.named.interruptions.entry(number).or_default();
+            }
+        }
+        Ok(vec![])
+    }
+
     /// See [`Command::ConfirmEnd`](crate::messages::command::Command::ConfirmEnd).
     pub(in crate::cluster) fn confirm_end(
         &mut self,
@@ -139,6 +154,19 @@ impl Sweep {
     /// the spec does not ask for that.
     pub(crate) fn would_overwrite(&self, trial: &Trial) -> bool {
         trial.checkpoints.is_empty() && !self.spec.may_start_over()
+    }
+
+    /// The trials that resuming this sweep would begin again over their own files.
+    pub fn overwritten_by_resume(&self) -> Vec<u32> {
+        if self.state != SweepState::Paused || !self.restarts_in_place() {
+            return vec![];
+        }
+
+        self.live()
+            .filter(|trial| matches!(trial.state, TrialState::Running | TrialState::Paused))
+            .filter(|trial| self.would_overwrite(trial))
+            .map(|trial| trial.number)
+            .collect()
     }
 
     fn must_pause(&self, number: u32) -> bool {

@@ -56,10 +56,10 @@ impl Sweep {
     }
 
     /// Whether a trial loses little or no work if it is told to save and end. A program qualifies
-    /// if it has saved a checkpoint or declares that it can pause.
+    /// if it has a checkpoint to resume from, or declares that it can pause.
     pub fn can_continue(&self, trial: &Trial) -> bool {
         let program = self.spec.program.as_ref();
-        program.is_none_or(|program| program.pauses || trial.last_checkpoint().is_some())
+        program.is_none_or(|program| program.pauses || self.resumable_checkpoint(trial).is_some())
     }
 }
 

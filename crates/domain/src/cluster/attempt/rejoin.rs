@@ -43,7 +43,15 @@ impl Cluster {
     }
 
     pub(crate) fn can_resume_stranded(&self, stranded: &StrandedAttempt) -> bool {
-        self.can_resume(stranded.id) && self.fixed_settings(stranded.id) == Some(stranded.settings)
+        self.can_resume(stranded.id) && self.has_settings_of(stranded)
+    }
+
+    pub(crate) fn can_reinstate_stranded(&self, stranded: &StrandedAttempt) -> bool {
+        self.can_reinstate(stranded.id) && self.has_settings_of(stranded)
+    }
+
+    fn has_settings_of(&self, stranded: &StrandedAttempt) -> bool {
+        self.fixed_settings(stranded.id) == Some(stranded.settings)
     }
 
     /// A fingerprint of the settings that a user may change only while the trial is not running.
@@ -82,16 +90,28 @@ impl Cluster {
         members: &[(AttemptId, Place)],
         at: WallMs,
     ) -> Outcome {
-        let (id, first) = members.first().ok_or(Refusal::NoSuchWorker)?;
+        let (id, _) = members.first().ok_or(Refusal::NoSuchWorker)?;
         if !self.can_resume(*id) {
             return Err(Refusal::wrong_state("changed", "continue the attempt"));
         }
 
-        let places: Vec<Place> = members.iter().map(|(_, place)| place.clone()).collect();
-        for place in &places {
-            self.check_free(id.trial, place, &places)?;
-        }
+        self.check_places_are_free(members)?;
+        self.give_back(members, at)
+    }
 
+    pub(super) fn check_places_are_free(
+        &self,
+        members: &[(AttemptId, Place)],
+    ) -> Result<(), Refusal> {
+        let places: Vec<Place> = members.iter().map(|(_, place)| place.clone()).collect();
+        members
+            .iter()
+            .try_for_each(|(id, place)| self.check_free(id.trial, place, &places))
+    }
+
+    /// Lets the last attempt of a waiting trial run again, on the places that it had.
+    pub(super) fn give_back(&mut self, members: &[(AttemptId, Place)], at: WallMs) -> Outcome {
+        let (id, first) = members.first().ok_or(Refusal::NoSuchWorker)?;
         let sweep = self.sweep_mut(id.trial.sweep)?;
         let may_run = sweep.state == SweepState::Running && sweep.parallel_left() > 0;
         let trial = sweep.live_mut(id.trial.number)?;

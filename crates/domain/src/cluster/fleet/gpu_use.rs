@@ -81,7 +81,7 @@ pub(in crate::cluster) fn affected_workers(command: &Command) -> Option<(Vec<Wor
         Command::StartScattered { places, at, .. } => {
             (places.iter().map(|place| place.worker).collect(), *at)
         }
-        Command::ResumeAttempt { members, at } => {
+        Command::ResumeAttempt { members, at } | Command::ReinstateAttempt { members, at, .. } => {
             let (_, place) = members.first()?;
             (vec![place.worker], *at)
         }

@@ -24,13 +24,14 @@ pub(crate) struct Lineage {
 
 /// The attempts whose outputs make up the result of a trial.
 pub(super) struct ResultAttempts<'a> {
+    sweep: &'a Sweep,
     trial: &'a Trial,
     /// The attempts from whose checkpoints the result comes, and the last attempt.
     chain: BTreeSet<Attempt>,
 }
 
 impl<'a> ResultAttempts<'a> {
-    pub fn of(sweep: &Sweep, trial: &'a Trial) -> ResultAttempts<'a> {
+    pub fn of(sweep: &'a Sweep, trial: &'a Trial) -> ResultAttempts<'a> {
         // In place, each attempt finds the files of the earlier attempts, and stores them again.
         let last_end = trial.history.last().and_then(|last| last.ended.as_ref());
         let has_all_files =
@@ -41,7 +42,11 @@ impl<'a> ResultAttempts<'a> {
             let earlier = |attempt: &Attempt| sweep.continued_from(trial, *attempt);
             std::iter::successors(Some(trial.attempt), earlier).collect()
         };
-        ResultAttempts { trial, chain }
+        ResultAttempts {
+            sweep,
+            trial,
+            chain,
+        }
     }
 
     /// The attempt that has started from nothing.
@@ -51,7 +56,8 @@ impl<'a> ResultAttempts<'a> {
 
     /// False for an attempt that broke off, and whose work the next attempt has done again.
     pub fn contains(&self, attempt: Attempt) -> bool {
-        let is_broken = record_of(self.trial, attempt).is_some_and(AttemptRecord::failed_or_lost);
+        let is_broken = record_of(self.trial, attempt).is_some_and(AttemptRecord::failed_or_lost)
+            || self.sweep.is_overruled(self.trial.number, attempt);
         self.chain.contains(&attempt) || (attempt >= self.first() && !is_broken)
     }
 
@@ -83,7 +89,8 @@ impl Sweep {
         }
         let mut earlier = (1..attempt.0).rev().map(Attempt);
         earlier.find(|earlier| {
-            record_of(trial, *earlier).is_none_or(|record| record.from_step < from_step)
+            !self.is_overruled(trial.number, *earlier)
+                && record_of(trial, *earlier).is_none_or(|record| record.from_step < from_step)
         })
     }
 

@@ -130,6 +130,8 @@ impl Sweep {
         parent: (u32, u64),
     ) -> Result<(Trial, Checkpoint), Refusal> {
         let (number, step) = parent;
+        self.check_resumes()
+            .map_err(|problem| Refusal::NoFork { problem })?;
         self.check_checkpoints_not_dropped(number)?;
         let source = self.trial(number).ok_or(Refusal::NoSuchTrial)?.into_owned();
         let checkpoint = source

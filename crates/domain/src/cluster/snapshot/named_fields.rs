@@ -45,6 +45,11 @@ pub(crate) struct SweepFields {
     pub fingerprint: crate::cluster::pipeline::succession::Fingerprint,
     pub training: crate::cluster::trial::stages::TrainingRecords,
     pub mlflow: Option<crate::model::mlflow::MlflowRecord>,
+    /// The trials in which a hand-written burn loop has continued from a checkpoint.
+    pub restarted_loops: std::collections::BTreeSet<u32>,
+    pub overruled: crate::cluster::attempt::reinstate::Overruled,
+    #[serde(with = "compact")]
+    pub earlier_checkpoints: crate::cluster::attempt::fresh_start::EarlierCheckpoints,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

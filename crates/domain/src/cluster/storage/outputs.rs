@@ -21,6 +21,9 @@ use crate::model::outputs::{AttemptFacts, Delivery, FileSet, RankPart, Writer, W
 const UNSHARDED: &str = "the ranks have passed different files to bonfire.save, but a checkpoint has only those of rank 0. If each rank \
 has a part of the model, call bonfire.save(..., shard=True). What the other ranks have saved last is among the trial's artifacts";
 
+/// The topic of a warning.
+pub(in crate::cluster) const FINISHED_WHILE_LOST: &str = "finished-while-lost";
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Outputs {
@@ -67,6 +70,23 @@ impl Outputs {
 
     pub(in crate::cluster) fn digests(&self) -> Vec<Digest> {
         self.sets().flat_map(|set| digests_of(&set.files)).collect()
+    }
+
+    /// Gives the plain names to the files of a reinstated attempt. A worker that returns may
+    /// deliver files before the leader has given the attempt back.
+    pub(in crate::cluster) fn change_winner(
+        &mut self,
+        number: u32,
+        winner: Attempt,
+        losers: &BTreeSet<Attempt>,
+    ) {
+        let Some(outputs) = self.trials.get_mut(&number) else {
+            return;
+        };
+        for set in &mut Arc::make_mut(outputs).sets {
+            let attempt = set.attempt.without_member();
+            set.is_late = attempt != winner && (set.is_late || losers.contains(&attempt));
+        }
     }
 }
 
@@ -134,6 +154,7 @@ impl Sweep {
             .left
             .iter()
             .filter(|(attempt, _)| attempt.without_member() >= first)
+            .filter(|(attempt, _)| !self.is_overruled(number, **attempt))
             .find_map(|(_, notes)| notes.first())
     }
 
@@ -278,9 +299,14 @@ impl Sweep {
             .filter(|checkpoint| checkpoint.attempt == attempt)
             .map(|checkpoint| checkpoint.step)
             .collect();
-        let resumed_step = record_of(attempt.0 + 1)
-            .map(|next| next.from_step)
-            .filter(|step| *step > 0);
+        // The next attempt has not continued from a checkpoint of an overruled attempt.
+        let resumed_step = if self.is_overruled(trial.number, attempt) {
+            None
+        } else {
+            record_of(attempt.0 + 1)
+                .map(|next| next.from_step)
+                .filter(|step| *step > 0)
+        };
 
         let sets = self.outputs(trial.number);
         let writer_files = || {
@@ -325,9 +351,9 @@ impl Cluster {
             .trial
             .as_ref()
             .is_none_or(|name| *name == sweep.label_of(id.number));
-        let trial = sweep
-            .trial(id.number)
-            .filter(|trial| has_same_name && writer.id.attempt.without_member() <= trial.attempt);
+        let trial = sweep.trial(id.number).filter(|trial| {
+            has_same_name && writer.id.attempt.without_member() <= trial.highest_attempt()
+        });
         trial.map_or(WriterStatus::Unknown, |trial| {
             WriterStatus::Known(sweep.facts_of(
                 &trial,
@@ -376,7 +402,8 @@ impl Cluster {
         self.library.blobs.try_add_references(&digests)?;
 
         let sweep = self.sweep_mut(id.sweep)?;
-        if is_late && delivery.writer.has_finished && !sets.is_empty() {
+        let is_overruled = sweep.is_overruled(id.number, attempt);
+        if is_late && !is_overruled && delivery.writer.has_finished && !sets.is_empty() {
             let name = sweep.label_of(id.number);
             let number = attempt.without_member().0;
             let text = format!(
@@ -385,7 +412,7 @@ impl Cluster {
             );
             sweep
                 .diagnostics
-                .add_warning(id.number, "finished-while-lost".to_owned(), text);
+                .add_warning(id.number, FINISHED_WHILE_LOST.to_owned(), text);
         }
 
         let Outputs { trials, holders } = &mut sweep.named.outputs;

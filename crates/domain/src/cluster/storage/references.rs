@@ -50,7 +50,7 @@ fn sweep_blobs(sweep: &Sweep) -> Vec<Digest> {
         outranked: _,
         attempt_notes: _,
         owner: _,
-        named: SweepFields { outputs, earlier_commands: _, program_replaced: _, packages: _, lineage: _, interruptions: _, observed: _, step, fingerprint: _, training: _, mlflow: _ },
+        named: SweepFields { outputs, earlier_checkpoints, earlier_commands: _, program_replaced: _, packages: _, lineage: _, interruptions: _, observed: _, step, fingerprint: _, training: _, mlflow: _, overruled: _, restarted_loops: _ },
         id: _, name: _, request: _, spec_text: _, dataset: _, state: _, reason: _, started: _, ended: _, running_since: _, ran_ms: _,
         next: _, sampled: _, exhausted: _, best: _, scheduler: _, counts: _, waiting: _, running: _, requests: _, last_event: _,
         finished_live: _, metrics: _, sources: _, speculative_trials: _, report_times: _, edit_history: _, large_outputs: _,
@@ -59,6 +59,7 @@ fn sweep_blobs(sweep: &Sweep) -> Vec<Digest> {
     let mut digests = spec.blobs();
     digests.extend(outputs.digests());
     digests.extend(step.digests());
+    digests.extend(earlier_checkpoints.values().flatten().flat_map(Checkpoint::blobs).map(|blob| blob.digest));
     for trial in sweep.trials() {
         digests.extend(trial_blobs(&trial));
     }

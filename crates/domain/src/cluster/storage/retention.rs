@@ -248,7 +248,8 @@ impl Cluster {
                 if let Ok(sweep) = self.sweep_mut(id)
                     && let Ok(trial) = sweep.live_mut(number)
                 {
-                    let removed = std::mem::take(&mut trial.checkpoints);
+                    let mut removed = std::mem::take(&mut trial.checkpoints);
+                    removed.extend(sweep.remove_earlier_checkpoints(number, |_| true));
                     sweep.outranked.insert(number);
                     self.release_checkpoints(&removed);
                 }

@@ -194,6 +194,9 @@ impl Cluster {
         for trial in sweep.trials() {
             self.release_checkpoints(&trial.checkpoints);
         }
+        for checkpoints in sweep.named.earlier_checkpoints.values() {
+            self.release_checkpoints(checkpoints);
+        }
 
         self.library.remove_artifacts(id);
         self.library.blobs.release(&sweep.named.outputs.digests());

@@ -17,9 +17,12 @@ const TRIALS_MAX: usize = 10;
 /// The topic of the warning that a program's epoch 0 was an evaluation before any training. After
 /// this warning, later trials use the program's epoch numbers unchanged.
 pub const UNTRAINED_EPOCH: &str = "untrained-epoch";
-/// The topic of the warning that a program read different training rows after a restart, or on
-/// another worker.
-const ROWS_DIFFER: &str = "rows-differ";
+/// The topics of the warnings that a program has different training rows or weights after a
+/// restart, or on another worker.
+const NOT_EXACT: [&str; 2] = ["rows-differ", "weights-differ"];
+/// With this topic, a hand-written burn loop says that it has restored only the variables that it
+/// names. Most such loops are right, so the sweep gets no warning.
+pub const UNCHECKED_STATE: &str = "unchecked-state";
 
 /// A sign that the results of a sweep are not what its user wants.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -79,6 +82,13 @@ impl Sweep {
     /// The warnings of the sweep, oldest first.
     pub fn warnings(&self) -> &[Warning] {
         &self.diagnostics.warnings
+    }
+
+    /// Whether a trial's weights come from a hand-written burn loop that has restarted.
+    pub fn has_restarted_loop(&self, trial: &Trial) -> bool {
+        // A later attempt may have begun from nothing.
+        let has_continued = trial.history.last().is_some_and(|last| last.from_step > 0);
+        has_continued && self.named.restarted_loops.contains(&trial.number)
     }
 
     /// Whether the next attempt of a trial numbers its epochs from 0 or from 1, if that is known.
@@ -153,7 +163,11 @@ impl Cluster {
             return;
         }
 
-        if topic == ROWS_DIFFER
+        if topic == UNCHECKED_STATE {
+            sweep.named.restarted_loops.insert(id.trial.number);
+            return;
+        }
+        if NOT_EXACT.contains(&topic.as_str())
             && let Ok(trial) = sweep.live_mut(id.trial.number)
         {
             trial.exact = false;

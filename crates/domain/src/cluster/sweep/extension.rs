@@ -35,6 +35,9 @@ impl Cluster {
             ));
         }
 
+        if is_longer {
+            sweep.check_can_train_longer()?;
+        }
         if is_longer && running > 0 {
             return Err(refused(format!(
                 "{running} of its trials are still training with the old limits: pause it first (bonfire sweep pause {})",
@@ -90,6 +93,9 @@ impl Cluster {
             return refused("its trials are external: the client that reports their values decides how long they train".to_owned());
         }
         sweep.check_checkpoints_not_dropped(id.number)?;
+        if sweep.live_mut(id.number)?.state == TrialState::Completed {
+            sweep.check_can_train_longer()?;
+        }
 
         let trial = sweep.live_mut(id.number)?;
         if matches!(trial.state, TrialState::Running | TrialState::Pending) {

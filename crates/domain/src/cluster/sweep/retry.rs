@@ -2,7 +2,7 @@
 
 use super::SweepState;
 use crate::cluster::trial::TrialState;
-use crate::cluster::{Cluster, Outcome};
+use crate::cluster::{Cluster, Outcome, Sweep};
 use crate::id::{SweepId, TrialId, WallMs};
 use crate::messages::command::TrialAction;
 use crate::messages::effect::{Effect, Refusal};
@@ -38,6 +38,11 @@ impl Cluster {
         let mut spec = Spec::clone(&sweep.spec);
         if let Some(corrected) = corrected {
             replace_program(&mut spec, corrected)?;
+        }
+        if spec.never_resumes() && needs_checkpoints(sweep) {
+            return Err(refused(
+                "checkpoint.resume cannot become false, because its trials pause, or have begun with another checkpoint: submit a new sweep",
+            ));
         }
         if let Some(search) = &mut spec.search {
             // The limit ignores this many earlier failures. After the retry, none is left to
@@ -92,6 +97,14 @@ impl Cluster {
 
         Ok(effects)
     }
+}
+
+/// Whether some trials would be other trials if they started from nothing.
+fn needs_checkpoints(sweep: &Sweep) -> bool {
+    let spec = &sweep.spec;
+    spec.program.iter().any(|program| program.pauses)
+        || spec.continuation.checkpoint.is_some()
+        || sweep.trials().iter().any(|trial| trial.parent.is_some())
 }
 
 fn refused(problem: &str) -> Refusal {

@@ -1,14 +1,17 @@
-//! Facts about trials that are recorded only for users: a job's progress, its time limit, and the
-//! files that a worker has found in the user's own folder, if the job runs in place.
+//! Facts about trials that are recorded only for users: a job's progress, its time limit, the
+//! training behind its weights, and the files that a worker has found in the user's own folder, if
+//! the job runs in place.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::snapshot::named_fields::compact;
 use crate::cluster::{Cluster, Sweep, Trial};
 use crate::id::{Attempt, AttemptId};
 use crate::model::observation::{Progress, SeenFiles};
+use crate::model::training_count::AttemptCount;
 use crate::spec::Spec;
 
 /// Each map is keyed by trial number. Copies of the state share the maps.
@@ -20,6 +23,8 @@ pub(crate) struct Observed {
     /// When an edit lowers `limits.time`, running attempts keep their earlier limit. These are
     /// those limits, in milliseconds.
     kept_limits: BTreeMap<u32, (Attempt, u64)>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", with = "compact")]
+    counts: Arc<BTreeMap<u32, (Attempt, AttemptCount)>>,
 }
 
 impl Sweep {
@@ -28,6 +33,12 @@ impl Sweep {
     pub fn progress(&self, trial: &Trial) -> Option<Progress> {
         let (attempt, progress) = self.named.observed.progress.get(&trial.number)?;
         (*attempt == trial.attempt && trial.observations.is_empty()).then_some(*progress)
+    }
+
+    /// What the latest attempt of a trial has counted, if its program saves checkpoints.
+    pub fn training_count(&self, trial: &Trial) -> Option<AttemptCount> {
+        let (attempt, count) = self.named.observed.counts.get(&trial.number)?;
+        (*attempt == trial.attempt).then_some(*count)
     }
 
     /// The time limit of the running attempt of a trial, in milliseconds.
@@ -68,13 +79,29 @@ fn limit_ms(spec: &Spec) -> u64 {
 impl Cluster {
     pub(in crate::cluster) fn record_progress(&mut self, jobs: Vec<(AttemptId, Progress)>) {
         for (id, progress) in jobs {
-            if let Ok(sweep) = self.sweep_mut(id.trial.sweep) {
-                let new = (id.attempt, progress);
-                let stored = Arc::make_mut(&mut sweep.named.observed.progress)
-                    .entry(id.trial.number)
-                    .or_insert(new);
-                *stored = new.max(*stored);
+            let Ok(sweep) = self.sweep_mut(id.trial.sweep) else {
+                continue;
+            };
+
+            let number = id.trial.number;
+            let stored = sweep.named.observed.progress.get(&number).copied();
+            let newest = stored
+                .into_iter()
+                .chain([(id.attempt, progress)])
+                .filter(|(attempt, _)| !sweep.is_overruled(number, *attempt))
+                .max();
+            if let Some(newest) = newest {
+                Arc::make_mut(&mut sweep.named.observed.progress).insert(number, newest);
             }
+        }
+    }
+
+    pub(in crate::cluster) fn record_count(&mut self, id: AttemptId, count: AttemptCount) {
+        if self.current(id).is_some()
+            && let Ok(sweep) = self.sweep_mut(id.trial.sweep)
+        {
+            let counts = Arc::make_mut(&mut sweep.named.observed.counts);
+            counts.insert(id.trial.number, (id.attempt.without_member(), count));
         }
     }
 

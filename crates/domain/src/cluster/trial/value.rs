@@ -185,12 +185,17 @@ impl Sweep {
         }
 
         if self.best.is_some_and(|(_, best)| best == number) {
-            self.best = self.find_best(|trial| {
-                let value = trial.value?;
-                self.competes(trial).then_some(value)
-            });
+            self.find_best_again();
         }
 
         true
+    }
+
+    /// Must be called when a trial has lost evaluations, or has got earlier evaluations back.
+    pub(in crate::cluster) fn find_best_again(&mut self) {
+        self.best = self.find_best(|trial| {
+            let value = trial.value?;
+            self.competes(trial).then_some(value)
+        });
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::cluster::{Cluster, StrandedAttempt, Sweep, WorkerState};
 use crate::id::{AttemptId, Now, WorkerId};
-use crate::leader::{Leader, Time};
+use crate::leader::{Contact, Leader, Time};
 use crate::messages::command::Command;
 use crate::messages::order::WorkerStatus;
 use crate::model::hold::{Cordon, machine_of};
@@ -17,6 +17,8 @@ use crate::model::worker::WorkerInfo;
 pub(in crate::leader) struct Stranded {
     attempt: StrandedAttempt,
     pub(in crate::leader) since: Now,
+    /// The trial's values when the loss was applied. They are needed to overrule a restart.
+    values: Option<Vec<u8>>,
 }
 
 impl Leader {
@@ -76,10 +78,21 @@ impl Leader {
                 stranded.push(Stranded {
                     attempt,
                     since: time.now,
+                    values: None,
                 });
             }
         }
         self.stranded.insert(worker.id(), stranded);
+    }
+
+    /// Remembers the values of the trials of a worker that has just been removed. Only now are all
+    /// its events applied, and no restart has reported anything yet.
+    pub(in crate::leader) fn record_values_at_loss(&mut self, cluster: &Cluster, worker: WorkerId) {
+        for stranded in self.stranded.get_mut(&worker).into_iter().flatten() {
+            if cluster.can_resume(stranded.attempt.id) {
+                stranded.values = cluster.values_at_loss(stranded.attempt.id.trial);
+            }
+        }
     }
 
     /// Takes over the stranded attempts that are in the replicated state.
@@ -89,6 +102,7 @@ impl Leader {
                 let stranded = Stranded {
                     attempt: attempt.clone(),
                     since: time.now,
+                    values: None,
                 };
                 self.stranded
                     .entry(place.worker)
@@ -108,26 +122,23 @@ impl Leader {
         cluster.worker(worker).is_none() && stranded.is_some_and(|all| !all.is_empty())
     }
 
-    /// The attempts that a lost worker may keep, because it still runs them and their trials have
-    /// not started elsewhere.
-    pub(in crate::leader) fn resumable<'a>(
+    /// The attempts that a lost worker still has, and that the state allows the worker to keep.
+    fn resumable<'a>(
         &'a self,
         cluster: &'a Cluster,
         worker: WorkerId,
         status: &'a WorkerStatus,
-    ) -> impl Iterator<Item = &'a StrandedAttempt> {
+    ) -> impl Iterator<Item = &'a Stranded> {
+        let is_resumable = move |attempt: &StrandedAttempt| {
+            let mut members = attempt.members.iter();
+            members.all(|(member, _)| status.attempts.contains(member))
+                && (cluster.can_resume_stranded(attempt) || cluster.can_reinstate_stranded(attempt))
+        };
         self.stranded
             .get(&worker)
             .into_iter()
             .flatten()
-            .map(|stranded| &stranded.attempt)
-            .filter(move |attempt| {
-                cluster.can_resume_stranded(attempt)
-                    && attempt
-                        .members
-                        .iter()
-                        .all(|(member, _)| status.attempts.contains(member))
-            })
+            .filter(move |stranded| is_resumable(&stranded.attempt))
     }
 
     /// Removes the attempts that a worker may keep from its status, so that the leader does not
@@ -140,16 +151,17 @@ impl Leader {
     ) {
         let resumable: Vec<AttemptId> = self
             .resumable(cluster, worker, status)
-            .map(|attempt| attempt.id)
+            .map(|stranded| stranded.attempt.id)
             .collect();
         let is_resumable = |id: AttemptId| resumable.contains(&id.without_member());
         status.attempts.retain(|id| !is_resumable(*id));
         status.uploading.retain(|upload| !is_resumable(upload.id));
     }
 
-    /// The commands that follow the `Join` of a worker in its log entry.
+    /// The commands that follow the `Join` of a worker in its log entry. Forgets the attempts that
+    /// lose against a restart, so that they are stopped at once.
     pub(in crate::leader) fn rejoin_commands(
-        &self,
+        &mut self,
         time: Time,
         cluster: &Cluster,
         info: &WorkerInfo,
@@ -163,13 +175,54 @@ impl Leader {
             to: info.worker,
             name: info.name.clone(),
         };
-        let resume = |attempt: &StrandedAttempt| Command::ResumeAttempt {
-            members: attempt.members.clone(),
-            at: time.wall,
-        };
+        let mut commands: Vec<Command> = contact
+            .predecessor
+            .map(inherit_cordons)
+            .into_iter()
+            .collect();
 
-        let attempts = self.resumable(cluster, info.worker, &contact.status);
-        let cordons = contact.predecessor.map(inherit_cordons).into_iter();
-        cordons.chain(attempts.map(resume)).collect()
+        let mut losers = BTreeSet::new();
+        for stranded in self.resumable(cluster, info.worker, &contact.status) {
+            match self.give_back(time, cluster, contact, stranded) {
+                Some(command) => commands.push(command),
+                None => _ = losers.insert(stranded.attempt.id),
+            }
+        }
+
+        if let Some(all) = self.stranded.get_mut(&info.worker) {
+            all.retain(|stranded| !losers.contains(&stranded.attempt.id));
+        }
+        commands
+    }
+
+    /// The command that lets a returning worker keep an attempt. `None` if a restart has won.
+    fn give_back(
+        &self,
+        time: Time,
+        cluster: &Cluster,
+        contact: &Contact,
+        stranded: &Stranded,
+    ) -> Option<Command> {
+        let attempt = &stranded.attempt;
+        let members = attempt.members.clone();
+        let at = time.wall;
+
+        // A start that is already proposed is applied before this command.
+        let mut starts = self.pending.values().flat_map(|pending| &pending.starts);
+        let can_resume = cluster.can_resume(attempt.id);
+        let has_restarted = !can_resume || starts.any(|(trial, _)| *trial == attempt.id.trial);
+        if has_restarted
+            && !self.has_older_coordinator
+            && self.is_ahead(time, cluster, contact, attempt)
+            && let Some(values) = stranded.values.clone()
+        {
+            return Some(Command::ReinstateAttempt {
+                members,
+                values,
+                at,
+            });
+        }
+
+        can_resume.then_some(Command::ResumeAttempt { members, at })
     }
 }

@@ -17,6 +17,9 @@ use crate::model::time::time_text;
 /// The minimum time that a worker gets to reconnect. If a coordinator between the worker and the
 /// leader has hung, the last message may already be old when the stream breaks.
 const RECONNECT_MS_MIN: u64 = 2_000;
+/// How long after a cut of the network a program may still fail because of that cut. PyTorch waits
+/// ten minutes for a collective call of NCCL, and one more minute before it ends the process.
+const LATE_FAILURE_MS: u64 = 720_000;
 
 impl Leader {
     /// Marks silent workers, and gives up on the workers and members that have been silent for too
@@ -156,8 +159,8 @@ impl Leader {
     }
 
     /// Why the failure of a multi-worker attempt should not count: one of its workers is silent, or
-    /// has just been silent. A program's own connections may time out before the leader gives up on
-    /// that worker.
+    /// was silent a short time ago. A program's own connections may time out before the leader
+    /// gives up on that worker, or minutes after the worker is back.
     pub(super) fn silence_in_group(
         &self,
         time: Time,
@@ -170,9 +173,15 @@ impl Leader {
             return None;
         }
 
+        // Only the attempt that ran during the cut may fail late, so a cut excuses one such failure.
+        let started = cluster.current(id)?.limit_start().unwrap_or(time.wall);
+        let late_ms = LATE_FAILURE_MS.min(time.wall.0.saturating_sub(started.0));
         let was_silent = |worker: &&WorkerId| {
             self.contact(**worker).is_some_and(|contact| {
-                contact.is_silent || (contact.connected && !self.is_steady(time, **worker))
+                let is_recent = |returned| time.now.since(returned) < late_ms;
+                contact.is_silent
+                    || contact.returned.is_some_and(is_recent)
+                    || (contact.connected && !self.is_steady(time, **worker))
             })
         };
 

@@ -34,7 +34,7 @@ pub(in crate::leader) fn ms_until_work_is_safe(sweep: &Sweep) -> u64 {
     let numbers = ended.chain(sweep.waiting().iter().copied().take(RECENT_COUNT));
     let mut attempts = Vec::new();
     for trial in numbers.filter_map(|number| sweep.trial(number)) {
-        if !trial.checkpoints.is_empty() {
+        if sweep.resumable_checkpoint(&trial).is_some() {
             return 0;
         }
         attempts.extend(trial.history.iter().filter_map(end_and_needed_ms));

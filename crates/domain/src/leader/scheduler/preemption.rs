@@ -189,7 +189,9 @@ impl Leader {
         self.config.allows_fair_share_preemption
             && sweep.spec.resources.preemptible != Some(false)
             && !sweep.spec.is_server()
-            && trial.last_checkpoint().is_some_and(has_epochs_left)
+            && sweep
+                .resumable_checkpoint(trial)
+                .is_some_and(has_epochs_left)
     }
 
     /// Whether the attempt has just saved a checkpoint. The worker's report is not enough: the
@@ -241,8 +243,8 @@ fn work_lost_ms(now: WallMs, sweep: &Sweep, trial: &Trial, is_queued: bool) -> O
 
     let started = trial.limit_start()?;
     let from_step = trial.history.last()?.from_step;
-    let saved = trial
-        .last_checkpoint()
+    let saved = sweep
+        .resumable_checkpoint(trial)
         .filter(|saved| saved.step > from_step);
     let since = |then: WallMs| now.0.saturating_sub(then.0);
 

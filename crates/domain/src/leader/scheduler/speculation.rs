@@ -114,7 +114,7 @@ impl Leader {
         )
         .filter(|slots| slots.len() <= self.members_allowed(cluster, sweep, 0))?;
 
-        let attempt = trial.attempt.next();
+        let attempt = trial.next_attempt();
         let at = time.wall;
         let trial = sweep.id_of(next.number);
         let commands = vec![

@@ -206,7 +206,7 @@ impl<'a> SweepPlan<'a> {
         let id = match need {
             Need::Start(trial) => AttemptId {
                 trial: self.sweep.id_of(trial.number),
-                attempt: trial.attempt.next(),
+                attempt: trial.next_attempt(),
             },
             Need::Move(next) => {
                 let (command, trial, id) = move_command(time, self.sweep, next);
@@ -283,7 +283,7 @@ fn move_command(time: Time, sweep: &Sweep, next: Move) -> (Command, TrialId, Att
             let promoted = sweep.live_trial(promotion.number);
             // A promoted trial always continues with a new attempt, which does not count against
             // `retry`.
-            let attempt = promoted.map_or(Attempt::NONE, |trial| trial.attempt).next();
+            let attempt = promoted.map_or(Attempt::NONE.next(), |trial| trial.next_attempt());
             let id = AttemptId { trial, attempt };
             (Command::Promote { trial, at }, trial, id)
         }

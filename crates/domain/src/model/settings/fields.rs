@@ -13,7 +13,7 @@
 
 use self::OlderWorkers::{Ignore, Need};
 use super::{
-    CONTINUATION, DEFAULT_TIME, DOTS_EXPONENTS, GPU_IN_PERCENT, IDLE_LIMIT, KEEP_EVERY,
+    CONTINUATION, DEFAULT_TIME, DOTS_EXPONENTS, GPU_IN_PERCENT, IDLE_LIMIT, KEEP_EVERY, NO_RESUME,
     PROJECT_FOLDER, ROWS_VERSION, RUNS_ONCE, RUST_PROGRAMS, SEEN_BY_CLIENT, SMALL_CATEGORIES,
     STEPS,
 };
@@ -74,6 +74,7 @@ const FIELDS: &[(&str, OlderWorkers)] = structs! {
         + console => ("run -i", Need("attach"))
         + runs_once => (RUNS_ONCE, ONLY_FOR_THE_LEADER)
         + project_folder => (PROJECT_FOLDER, Ignore("editable packages come from that folder, as before"))
+        + never_resumes => (NO_RESUME, Ignore("the leader sends them no checkpoint"))
         + idle_limit => (IDLE_LIMIT, Ignore("the job stays until its limits.time"));
     spec::DataSpec [dataset, valid, label, positive, weight, split, batch, shuffle, image, augment, text, embed, types, reading, features,
         drop, missing, join, entity, time, dates]

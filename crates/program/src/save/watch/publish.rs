@@ -188,6 +188,7 @@ impl WatcherThread {
                 earlier,
                 position: pair.position,
                 start: timing.start,
+                steps: self.progress.timeline.steps_behind(timing),
                 is_last,
                 begins_training,
                 has_earlier_trainings: !origin.finals.is_empty(),

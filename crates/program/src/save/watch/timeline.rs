@@ -188,6 +188,15 @@ impl TrainingTimeline {
         Some(self.steps.iter().rfind(|step| step.0 <= time)?.0)
     }
 
+    /// The number of steps that have made the weights of a save.
+    pub fn steps_behind(&self, save: SaveTiming) -> u64 {
+        if let Some((steps, _)) = save.steps_and_site {
+            return steps;
+        }
+        let last = self.steps.iter().rfind(|step| step.0 <= save.start);
+        last.map_or(0, |step| step.1)
+    }
+
     pub fn step_count(&self) -> u64 {
         self.steps.back().map_or(0, |last| last.1)
     }

@@ -174,6 +174,17 @@ pub(in super::super) const TAIL: &[Field] = &[
             }
         },
     ),
+    Field::custom(
+        "checkpoint.resume",
+        FieldType::Bool,
+        "only for your own programs. false: checkpoints are only kept for the export. An interrupted trial starts again from nothing, and its earlier attempts do not rank; default: true",
+        |s| s.never_resumes().then_some(false.into()),
+        |s, v| {
+            if let Some(program) = &mut s.program {
+                program.never_resumes = v.as_bool() == Some(false);
+            }
+        },
+    ),
     Field::new(
         "checkpoint.keep.last",
         FieldType::int(1, 10_000),

@@ -43,6 +43,7 @@ impl Training<'_> {
             numerics: self.numerics.clone(),
             exact: self.exact,
             threads: Some(self.own_threads),
+            trained: None,
             metrics,
             parts: Vec::new(),
         };
