@@ -81,6 +81,7 @@ optional ip iproute2 ''
 if [ "$scope" = all ]; then
   BONFIRE_PYTHON=package scripts/python.sh -c ''
   BONFIRE_PYTHON=tests/support/event_files scripts/python.sh -c ''
+  BONFIRE_PYTHON=tests/support/grpc_client scripts/python.sh -c ''
   BONFIRE_PYTHON=tests/support/mlflow_server scripts/python.sh -c ''
   has chromium-browser || has google-chrome || optional chromium chromium ''
   optional tmux tmux tmux

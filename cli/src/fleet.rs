@@ -44,6 +44,7 @@ pub async fn run(global: &Global, command: &FleetCommand) -> Outcome {
         FleetCommand::Drain { what, dry_run } => {
             repair::set_aside(global, what, Admit::Drain, *dry_run).await
         }
+        FleetCommand::Remove { worker } => repair::remove(global, worker).await,
         FleetCommand::Resume { worker, gpu } => {
             let gpu = gpu.as_deref();
             repair::resume(global, Target { worker, gpu }).await

@@ -33,6 +33,7 @@ use clap::CommandFactory;
 
 use args::{Cli, Command, CoordinatorCommand, ImportCommand, OutputForm, WorkerCommand};
 use output::errors::{Exit, Outcome};
+use output::log::Role;
 
 /// Time for background tasks to end after a command is done.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
@@ -59,13 +60,14 @@ pub fn main() -> ExitCode {
         Err(error) => return report_arguments(&error),
     };
     output::configure(cli.global.output, cli.global.quiet);
-    start_logging(&cli.command);
     let outcome = run_command(&cli).and_then(|exit| output::check_written().map(|()| exit));
+    output::log::flush();
     match outcome {
         Ok(exit) => ExitCode::from(exit.code()),
         Err(failure) => {
             let exit = Exit::from(failure.kind);
             output::error(&failure.hint_list().with_flags(&connect::flags(&cli.global)));
+            output::log::flush();
             ExitCode::from(exit.code())
         }
     }
@@ -85,14 +87,15 @@ fn report_arguments(error: &clap::Error) -> ExitCode {
     ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Invalid.code()))
 }
 
-/// `BONFIRE_LOG` sets the level. By default, servers log what they do. Other commands print their
-/// own messages, so the coordinator and the workers in their process only log errors.
-fn start_logging(command: &Command) {
-    output::log::start(match command {
-        Command::Up(_) | Command::Coordinator(_) | Command::Worker(_) => "warn,bonfire=info",
-        Command::Serve(_) => "error,bonfire_serving=info",
-        _ => "error",
-    });
+fn log_role(command: &Command) -> Role {
+    match command {
+        Command::Up(_) => Role::Fleet,
+        Command::Coordinator(args) if args.command.is_none() => Role::Fleet,
+        Command::Worker(args) if args.command.is_none() => Role::Fleet,
+        Command::Coordinator(_) | Command::Worker(_) => Role::Maintenance,
+        Command::Serve(_) => Role::ModelServer,
+        _ => Role::Command,
+    }
 }
 
 fn run_command(cli: &Cli) -> Outcome {
@@ -100,6 +103,9 @@ fn run_command(cli: &Cli) -> Outcome {
     if matches!(cli.command, Command::Coordinator(_) | Command::Up(_)) {
         bonfire_runtime::machine::process::memory::use_one_heap();
     }
+    let cannot_start = |error| Error::failed(format!("cannot start: {error}"));
+    output::log::start(log_role(&cli.command)).map_err(cannot_start)?;
+
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let serves_many = matches!(cli.command, Command::Serve(_) | Command::Coordinator(_));
     if !serves_many
@@ -111,7 +117,7 @@ fn run_command(cli: &Cli) -> Outcome {
         .thread_keep_alive(THREAD_IDLE_MAX)
         .enable_all()
         .build()
-        .map_err(|e| Error::failed(format!("cannot start: {e}")))?;
+        .map_err(cannot_start)?;
     let outcome = runtime.block_on(dispatch(cli));
     runtime.shutdown_timeout(SHUTDOWN_MAX);
     outcome

@@ -160,7 +160,7 @@ pub async fn start(
         config: &config,
         app: app.clone(),
         clock,
-        health,
+        health: health.clone(),
         metrics,
         messages,
         listener,
@@ -184,7 +184,16 @@ pub async fn start(
     let worker_token = disk.worker_token.clone();
     let pools = Some(services.pools());
 
+    let (_, health) = tokio::sync::watch::channel(health);
+    let own_disk = controllers::alerts::watch_own_disk(
+        health,
+        address.to_string(),
+        config.notify.clone(),
+        shutdown.clone(),
+    );
+
     let handle = tokio::spawn(async move {
+        let _own_disk = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(own_disk));
         let result = services
             .run(end, &shutdown, || disk.data.remove_address())
             .await;

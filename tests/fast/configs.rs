@@ -45,7 +45,7 @@ fn every_spec_loads_and_finds_its_data() {
 
 #[test]
 fn the_specs_of_examples_load() {
-    for example in ["ask-tell", "burn", "pytorch", "scikit-learn", "tch"] {
+    for example in ["ask-tell", "burn", "grpc", "pytorch", "scikit-learn", "tch"] {
         let folder = root().join("examples").join(example);
         for path in files(&folder, "yaml") {
             let text = std::fs::read_to_string(&path).unwrap();

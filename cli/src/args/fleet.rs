@@ -46,6 +46,12 @@ pub enum FleetCommand {
         #[arg(long, value_name = "NUMBER")]
         gpu: Option<String>,
     },
+    /// Stop listing a lost worker that will not come back. This ends its alert
+    #[command(after_help = "Example:\n  bonfire fleet remove node7-0412")]
+    Remove {
+        /// Worker: its name, a unique prefix, or its id
+        worker: String,
+    },
 }
 
 #[derive(Debug, clap::Args)]

@@ -136,6 +136,7 @@ async fn receive(mut interrupt: Signal, mut terminate: Signal, mut hangup: Optio
 /// Ends this process. Executors end when their pipes are closed.
 pub fn stop_now() -> ! {
     output::error(&Error::failed("stopped"));
+    output::log::flush();
     std::process::exit(i32::from(Exit::Failed.code()))
 }
 

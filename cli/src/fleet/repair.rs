@@ -1,4 +1,4 @@
-//! `fleet close`, `fleet drain` and `fleet resume`.
+//! `fleet close`, `fleet drain`, `fleet resume` and `fleet remove`.
 
 use std::time::Duration;
 
@@ -105,6 +105,15 @@ pub async fn resume(global: &Global, target: Target<'_>) -> Outcome {
     };
     print_result(&json!({ "worker": name }), || {
         format!("{} {state}", target.name(&name))
+    })
+}
+
+pub async fn remove(global: &Global, worker: &str) -> Outcome {
+    let link = Link::open(global, IfMissing::Fail).await?;
+    let target = Target { worker, gpu: None };
+    let name = send(&link, target, Admit::Remove, String::new()).await?;
+    print_result(&json!({ "worker": name }), || {
+        format!("{} is removed", target.name(&name))
     })
 }
 

@@ -6,8 +6,9 @@ mod screen;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use bonfire_client::{Error, ErrorKind};
-use bonfire_domain::view::{MachineDocument, QueueDocument};
+use bonfire_client::{Error, ErrorKind, documents};
+use bonfire_domain::view::alerts::AlertDocument;
+use bonfire_domain::view::{FleetDocument, MachineDocument, QueueDocument};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -31,6 +32,7 @@ const WIDTH_WITHOUT_TERMINAL: u16 = 250;
 struct Fleet {
     machines: Vec<MachineDocument>,
     queue: QueueDocument,
+    attention: Vec<AlertDocument>,
     /// The last request had no answer.
     #[serde(skip)]
     is_stale: bool,
@@ -67,7 +69,9 @@ impl Fleet {
         if let Some(stranded) = link.stranded_workers().await? {
             return Err(Error::unreachable(stranded.to_string()));
         }
+        let fleet: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
         Ok(Fleet {
+            attention: fleet.attention,
             machines: read(&link, "/v1/fleet/machines").await?,
             queue: read(&link, "/v1/queue").await?,
             is_stale: false,

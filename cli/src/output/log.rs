@@ -1,85 +1,167 @@
-//! Writes the log of the coordinator, workers and servers in this process.
+//! The log of the coordinator, workers and servers in this process.
+//!
+//! A thread that logs only collects a [`record`] and puts it into the [`queue`]. The queue's own
+//! thread hides [`secrets`], formats the record and writes it.
+
+mod queue;
+mod record;
+mod secrets;
 
 use std::io::{self, IsTerminal, Write};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use tracing::{Level, Metadata};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::MakeWriter;
+use tracing::level_filters::LevelFilter;
+use tracing::span::{Attributes, Id};
+use tracing::{Event, Level, Metadata, Subscriber};
+use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::layer::{Context, SubscriberExt};
+use tracing_subscriber::registry::LookupSpan;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer};
 
+use self::queue::{Entry, Queue};
+use self::record::{Fields, Record};
+use self::secrets::Secrets;
 use super::is_json_lines;
-use super::message::{MessageKind, Passwords, send};
 
-/// Logs to stderr, or with `-o jsonl` as messages. `default`: the filter if `BONFIRE_LOG` is not
-/// set.
-pub fn start(default: &str) {
-    let filter = EnvFilter::try_from_env("BONFIRE_LOG").unwrap_or_else(|_| EnvFilter::new(default));
-    let log = tracing_subscriber::fmt().with_env_filter(filter);
-    // Fails only if logging was already started.
-    let _ = if is_json_lines() {
-        log.with_writer(Messages)
-            .with_ansi(false)
-            .without_time()
-            .with_level(false)
-            .with_target(false)
-            .try_init()
+/// How long a process that ends waits for the reader of its log.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What a process does, which decides what it logs by default.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// `up`, `coordinator` and `worker` log what they do.
+    Fleet,
+    /// Subcommands such as `coordinator restore` log as much, but print messages at once.
+    Maintenance,
+    /// `serve` logs what it serves.
+    ModelServer,
+    /// Other commands print their own messages, so the fleet in their process only logs errors.
+    Command,
+}
+
+static LOG: OnceLock<(Role, Arc<Queue>)> = OnceLock::new();
+
+/// Logs to stderr, or with `-o jsonl` as messages.
+///
+/// # Errors
+/// No thread can be started.
+pub fn start(role: Role) -> io::Result<()> {
+    let secrets = Secrets::of(bonfire_launch::variables::worker_variables());
+    let has_colours = io::stderr().is_terminal();
+    let queue = Queue::start(move |entry| {
+        write_line(match entry {
+            Entry::Message(line) => line,
+            Entry::Record(record) if is_json_lines() => record.hide(&secrets).json(),
+            Entry::Record(record) => record.hide(&secrets).line(has_colours),
+        });
+    })?;
+    LOG.get_or_init(|| (role, Arc::clone(&queue)));
+
+    // Fails only if a binary with custom models has started a log of its own.
+    let _ = tracing_subscriber::registry()
+        .with(Recorder(queue))
+        .with(filter(role))
+        .with(filter_fn(may_be_logged))
+        .try_init();
+    Ok(())
+}
+
+/// Waits a short while until everything is written.
+pub fn flush() {
+    if let Some((_, queue)) = LOG.get() {
+        queue.flush(FLUSH_TIMEOUT);
+    }
+}
+
+/// Writes a message of the command. In a fleet's process, the message waits in the log's queue,
+/// because a worker must stop in order even if nobody reads its output.
+pub(super) fn write_message(line: String) {
+    match LOG.get() {
+        Some((Role::Fleet, queue)) => queue.push(Entry::Message(line)),
+        _ => write_line(line),
+    }
+}
+
+fn write_line(mut line: String) {
+    // With a single write, lines stay whole in a file or pipe that several processes share.
+    line.push('\n');
+    if is_json_lines() {
+        super::write(&[&line]);
     } else {
-        log.with_writer(io::stderr)
-            .with_ansi(io::stderr().is_terminal())
-            .try_init()
+        let _ = io::stderr().write_all(line.as_bytes());
+    }
+}
+
+fn filter(role: Role) -> EnvFilter {
+    let default = match role {
+        Role::Fleet | Role::Maintenance => "warn,bonfire=info",
+        Role::ModelServer => "error,bonfire_serving=info",
+        Role::Command => "error",
     };
+    let variable = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
+    let is_level = |directive: &str| directive.parse::<LevelFilter>().is_ok();
+
+    let (name, directives) = match (variable("BONFIRE_LOG"), variable("RUST_LOG")) {
+        (Some(text), _) => ("BONFIRE_LOG", text),
+        (None, Some(text)) if role == Role::Fleet && text.split(',').any(is_level) => {
+            ("RUST_LOG", text)
+        }
+        // A value that is meant for another program, such as `myapp=debug`, must not silence us.
+        (None, Some(text)) if role == Role::Fleet => ("RUST_LOG", format!("{default},{text}")),
+        (None, _) => return EnvFilter::new(default),
+    };
+
+    EnvFilter::try_new(directives).unwrap_or_else(|error| {
+        super::warn(&format!(
+            "{name} is ignored: {error}; write a level such as debug, or a list such as warn,bonfire=debug"
+        ));
+        EnvFilter::new(default)
+    })
 }
 
-/// Makes a message of each record.
-struct Messages;
-
-impl MakeWriter<'_> for Messages {
-    type Writer = Record;
-
-    fn make_writer(&self) -> Record {
-        Record::new(Level::ERROR, "")
-    }
-
-    fn make_writer_for(&self, metadata: &Metadata<'_>) -> Record {
-        Record::new(*metadata.level(), metadata.target())
-    }
+/// Below the level info, libraries log what they send and receive, in any encoding. Secrets in such
+/// records cannot be found reliably, so the records are left out. `bonfire_consensus` chooses the
+/// records with the target `raft`.
+fn may_be_logged(metadata: &Metadata<'_>) -> bool {
+    let target = metadata.target();
+    *metadata.level() <= Level::INFO || target.starts_with("bonfire") || target == "raft"
 }
 
-/// Collects the text of a record, and sends it when it is dropped.
-struct Record {
-    level: String,
-    target: String,
-    text: Vec<u8>,
-}
+/// Makes a record of each event, with the fields of the spans around the event.
+struct Recorder(Arc<Queue>);
 
-impl Record {
-    fn new(level: Level, target: &str) -> Record {
-        Record {
-            level: level.as_str().to_ascii_lowercase(),
-            target: target.to_owned(),
-            text: Vec::new(),
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Recorder {
+    fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
+        if let Some(span) = context.span(id) {
+            let mut fields = Fields::default();
+            attributes.record(&mut fields);
+            span.extensions_mut().insert(fields);
         }
     }
-}
 
-impl Write for Record {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.text.write(bytes)
+    fn on_record(&self, id: &Id, values: &tracing::span::Record<'_>, context: Context<'_, S>) {
+        if let Some(span) = context.span(id)
+            && let Some(fields) = span.extensions_mut().get_mut::<Fields>()
+        {
+            values.record(fields);
+        }
     }
 
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
+    fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
+        let mut fields = Fields::default();
+        if let Some(scope) = context.event_scope(event) {
+            for span in scope.from_root() {
+                if let Some(of_span) = span.extensions().get::<Fields>() {
+                    fields.extend(of_span);
+                }
+            }
+        }
+        event.record(&mut fields);
 
-impl Drop for Record {
-    fn drop(&mut self) {
-        let level = &self.level;
-        let target = &self.target;
-        let text = String::from_utf8_lossy(&self.text);
-        send(
-            &MessageKind::Log { level, target },
-            text.trim(),
-            Passwords::Hide,
-        );
+        let metadata = event.metadata();
+        let record = Record::new(*metadata.level(), metadata.target(), fields);
+        self.0.push(Entry::Record(record));
     }
 }

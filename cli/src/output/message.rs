@@ -4,7 +4,6 @@
 //! Programs rely on the names of kinds and fields, which `docs/reference/interfaces.md` lists.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
 
 use bonfire_client::{Conflict, Error};
 use bonfire_domain::model::password;
@@ -14,7 +13,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::errors::Exit;
-use super::{is_json_lines, is_quiet, json, write};
+use super::{is_json_lines, is_quiet, json, log};
 
 /// What a message is, with the facts that programs need besides its text.
 #[derive(Debug, Serialize)]
@@ -65,7 +64,12 @@ pub enum MessageKind<'a> {
     /// A line that a trial has printed.
     TrialLog { trial: &'a str },
     /// A log record of a coordinator, worker or server in this process.
-    Log { level: &'a str, target: &'a str },
+    Log {
+        time: &'a str,
+        level: &'a str,
+        target: &'a str,
+        fields: BTreeMap<&'a str, &'a Value>,
+    },
 }
 
 /// A [`Problem`] as programs get it. Values from `--set` have no line and column.
@@ -117,11 +121,11 @@ pub fn tell(kind: &MessageKind<'_>, text: &str) {
 
 /// Writes a message in the form that `--output` asks for.
 pub(super) fn send(kind: &MessageKind<'_>, text: &str, passwords: Passwords) {
-    if is_json_lines() {
-        write(&[&for_programs(kind, text, passwords), "\n"]);
+    log::write_message(if is_json_lines() {
+        for_programs(kind, text, passwords)
     } else {
-        let _ = writeln!(io::stderr().lock(), "{}", for_people(kind, text, passwords));
-    }
+        for_people(kind, text, passwords)
+    });
 }
 
 fn for_people(kind: &MessageKind<'_>, text: &str, passwords: Passwords) -> String {
@@ -137,7 +141,7 @@ fn for_people(kind: &MessageKind<'_>, text: &str, passwords: Passwords) -> Strin
     }
 }
 
-fn for_programs(kind: &MessageKind<'_>, text: &str, passwords: Passwords) -> String {
+pub(super) fn for_programs(kind: &MessageKind<'_>, text: &str, passwords: Passwords) -> String {
     // Cannot fail, because all keys are strings.
     let mut message = serde_json::to_value(kind).unwrap_or_default();
     message["text"] = text.into();

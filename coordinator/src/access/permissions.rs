@@ -81,6 +81,7 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Read,        "POST",       "/v1/steps/content"),
     (Group::Read,        "POST",       "/bonfire.v1.Control/Get|Read|Watch"),
     (Group::Read,        "POST",       "/grpc.health.v1.Health|grpc.reflection.v1.ServerReflection/*"),
+    (Group::Read,        "POST",       "/grpc.reflection.v1alpha.ServerReflection/*"),
     (Group::Read,        "POST",       "/login"),
     (Group::Read,        "GET",        "/metrics"),
     (Group::Read,        "GET",        "/show/**"),

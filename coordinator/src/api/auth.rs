@@ -8,7 +8,7 @@ use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
@@ -20,11 +20,12 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode, header};
 use hyper::body::Frame;
 use tonic::Status;
+use tracing::{Instrument, Span};
 
 use crate::access::caller::{CALLER, Caller, current};
 use crate::access::permissions::{self, Group, Principal};
 use crate::access::tokens::{Role, TokenHolder, Tokens};
-use crate::api::grants;
+use crate::api::{grants, request_span};
 use crate::app::{App, AppError};
 
 /// A header that bonfire's web pages send. Other websites cannot set this header, so it protects
@@ -177,6 +178,8 @@ async fn authorize(
     }
 
     let mut caller = authenticate(rules, headers, method)?;
+    Span::current().record("user", caller.name.as_deref());
+
     // Workers upload files and forward metrics all the time. Those requests are not written to the
     // text log below; only a worker's request to open a session is.
     let is_routine =
@@ -219,11 +222,8 @@ async fn authorize(
     }
 
     let only_reads = group.is_some_and(|group| Principal::Token(Role::Read).may(group));
-    if let Some(name) = &caller.name
-        && !only_reads
-        && !is_routine
-    {
-        tracing::info!(by = name, %method, path, "a request that may change something");
+    if caller.name.is_some() && !only_reads && !is_routine {
+        tracing::info!("a request that may change something");
     }
 
     Ok(Some(caller))
@@ -349,10 +349,23 @@ pub(crate) async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
+    let span = request_span::of(request.method(), request.uri().path());
+    let began = Instant::now();
+    let response = check_and_run(rules, request, next)
+        .instrument(span.clone())
+        .await;
+    request_span::log_response(&span, &response, began.elapsed());
+    response
+}
+
+async fn check_and_run(rules: AuthRules, request: Request, next: Next) -> Response {
     let headers = request.headers();
     let path = request.uri().path();
     let method = request.method();
-    let caller = match authorize(&rules, headers, method, path).await {
+    let caller = authorize(&rules, headers, method, path)
+        .await
+        .inspect_err(|error| tracing::debug!(reason = %error, "a request is refused"));
+    let caller = match caller {
         Ok(caller) => caller,
         Err(error) if is_grpc(headers) => return error.grpc_response(),
         Err(error) if path.starts_with("/serve/") => return error.inference_response(),

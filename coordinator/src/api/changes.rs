@@ -14,7 +14,7 @@ use bonfire_proto::wire::{Action, Change, Changed};
 use tokio::task::spawn_blocking;
 
 use crate::access::caller::caller;
-use crate::api::commands::CommandError;
+use crate::api::commands::{CommandError, request_or_random};
 use crate::api::context::Context;
 use crate::api::deletion_guard;
 use crate::api::owners::{check_limits, find_checkpoint, find_sweep, find_trial};
@@ -83,7 +83,7 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
             let has_step = name.contains('@');
             let (parent, step) = find_checkpoint(context, name).await?;
             let fork = ChangeStep::Fork {
-                request: fork.request_id,
+                request: request_or_random(fork.request_id)?,
                 parent: parent.number,
                 step: has_step.then_some(step),
                 parameters: fork.parameters,

@@ -4,6 +4,7 @@
 //! A client *completes* a spec before it submits the spec: it uploads the data and the program's
 //! files, and refers to them by digest.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bonfire_domain::admission::Stage;
@@ -81,15 +82,35 @@ impl From<PlanError> for CommandError {
     }
 }
 
+/// Whether a text is meant as a completed spec, even if this release cannot read that spec. Users
+/// write `kind`, and have no `objective` at the top.
+pub(crate) fn is_completed(text: &str) -> bool {
+    let keys = serde_json::from_str::<BTreeMap<String, serde::de::IgnoredAny>>(text);
+    keys.is_ok_and(|keys| keys.contains_key("objective") && !keys.contains_key("kind"))
+}
+
+/// Replaces 0, which is what gRPC sends for an unset number, so that such a call is never taken for
+/// the repeat of another call.
+pub(crate) fn request_or_random(request_id: u64) -> Result<u64, CommandError> {
+    match request_id {
+        0 => getrandom::u64().map_err(no_random_bytes),
+        request_id => Ok(request_id),
+    }
+}
+
 /// Submits a spec that a client has completed. The spec is stored as the client's own text, because
 /// that text also shows which fields the client's release knows. [`spec_for_log`] may add to it.
-pub(crate) async fn submit(context: &Context, request: Submit) -> Result<String, CommandError> {
+pub(crate) async fn submit(context: &Context, mut request: Submit) -> Result<String, CommandError> {
+    request.request_id = request_or_random(request.request_id)?;
     // A retried request returns the sweep that it already created, even if the workers have changed
     // since.
     if let Some(name) = requested_sweep(context, request.request_id).await? {
         return Ok(name);
     }
-    check_completed(context, &request).await?;
+    let spec = check_completed(context, &request).await?;
+    if request.name.is_empty() {
+        request.name = spec.name;
+    }
     create_sweep(context, request).await
 }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bonfire_domain::Digest;
 use bonfire_domain::cluster::{SweepState, TrialState};
@@ -23,6 +22,7 @@ use crate::blobs::janitor::Janitor;
 use crate::blobs::places::InPlaceSources;
 use crate::config::Limits;
 use crate::config::store::StoreFault;
+use crate::controllers::alerts::Alerts;
 use crate::controllers::mlflow::Mlflow;
 use crate::controllers::pools::PoolsHandle;
 use crate::controllers::replicas::Replicas;
@@ -53,9 +53,7 @@ pub(crate) struct Context {
     pub(crate) replicas: Replicas,
     /// The client for requests to the servers of deployed models.
     pub(crate) http: Http,
-    /// Whether a blob upload hit a full disk within the last minute, and no later upload has
-    /// succeeded.
-    pub(crate) is_full: Arc<AtomicBool>,
+    pub(crate) alerts: Alerts,
     pub(crate) health: Health,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) limits: Arc<Limits>,
@@ -97,10 +95,7 @@ impl Context {
 
     /// The current problem of this coordinator, usually a full disk.
     pub(crate) fn problem(&self) -> Option<String> {
-        let text = "the coordinator's disk is full: free some space, and it continues by itself";
-        let is_full = self.is_full.load(Ordering::Relaxed);
-        let disk_full = || is_full.then(|| text.to_owned());
-        self.health.problems().or_else(disk_full)
+        self.health.problems().or_else(|| self.health.full_disk())
     }
 
     /// Returns those of `blobs` that are missing. Also makes sure that the other blobs are durable:
@@ -164,10 +159,11 @@ impl Context {
         let disk_free_bytes = tokio::task::spawn_blocking(move || free_bytes(&data));
         let disk_free_bytes = disk_free_bytes.await.unwrap_or_default();
         let coordinators = self.nodes.as_ref().map_or(1, |nodes| nodes.addresses.len());
-        let coordinators_missing = match &self.replicator {
-            Some(replicator) => replicator.unreachable_peers().await.len(),
-            None => 0,
+        let unreachable = match &self.replicator {
+            Some(replicator) => replicator.unreachable_peers().await,
+            None => BTreeSet::new(),
         };
+        let alerts = self.alerts.clone();
 
         let unsent_to_mlflow = self.mlflow.unsent_runs();
         let gauges = self.app.read(move |view| {
@@ -200,7 +196,8 @@ impl Context {
                 disk_free_bytes,
                 term: view.term,
                 coordinators,
-                coordinators_missing,
+                coordinators_missing: unreachable.len(),
+                attention: alerts.attention(view, &unreachable),
                 applied_index: cluster.applied().0,
                 workers: cluster.workers().count(),
                 workers_connected: connected.count(),

@@ -1,4 +1,4 @@
-//! Cordons, drains and uncordons workers and their GPUs.
+//! Cordons, drains and uncordons workers and their GPUs, and removes workers that are gone.
 
 use std::collections::BTreeSet;
 
@@ -24,8 +24,8 @@ struct Target {
     gpus: BTreeSet<String>,
 }
 
-/// Cordons, drains, quarantines or uncordons a worker, or resumes a pool. Returns the name of the
-/// worker or of the pool.
+/// Cordons, drains, quarantines, uncordons or removes a worker, or resumes a pool. Returns the name
+/// of the worker or of the pool.
 pub(crate) async fn set_admission(
     context: &Context,
     request: SetAdmission,
@@ -52,6 +52,7 @@ pub(crate) async fn set_admission(
     let drains_whole_worker = admit == Admit::Drain && device.is_none();
 
     let command = match admit {
+        Admit::Remove => return remove(context, target).await,
         Admit::Open => Command::Reopen { worker, device },
         Admit::Quarantine => Command::Admit {
             worker,
@@ -83,6 +84,32 @@ pub(crate) async fn set_admission(
     Ok(target.name)
 }
 
+/// Forgets a worker that is lost or away, together with its cordons.
+async fn remove(context: &Context, target: Target) -> Result<String, CommandError> {
+    let Target { worker, name, .. } = target;
+    let read = context.app.read(move |view| {
+        let cordons = view.cluster.cordons().iter().filter(|c| c.worker == worker);
+        let reopen = |cordon: &Cordon| Command::Reopen {
+            worker,
+            device: cordon.device.clone(),
+        };
+        let commands: Vec<Command> = cordons.map(reopen).collect();
+        (view.cluster.worker(worker).is_some(), commands)
+    });
+    let (is_in_fleet, mut commands) = read.await?;
+    if is_in_fleet {
+        return Err(CommandError::InvalidRequest(format!(
+            "{name} is still in the fleet: stop the worker, or, if it is silent, end the wait with bonfire fleet drain {name}"
+        )));
+    }
+
+    commands.push(Command::ForgetLoss { worker });
+    context.app.propose_all(commands).await?;
+    let removed = leader::Input::WorkerRemoved { worker };
+    context.app.send(Input::Leader(removed)).await?;
+    Ok(name)
+}
+
 fn find_target(view: &View<'_>, text: &str) -> Result<Target, selector::SelectError> {
     let cluster = view.cluster;
     let to_target = |info: &WorkerInfo| Target {
@@ -96,11 +123,10 @@ fn find_target(view: &View<'_>, text: &str) -> Result<Target, selector::SelectEr
         .workers()
         .map(|worker| to_target(&worker.info))
         .collect();
-    let unreachable = view
-        .leader
-        .into_iter()
-        .flat_map(|leader| leader.absent_workers(cluster));
-    targets.extend(unreachable.map(to_target));
+    if let Some(leader) = view.leader {
+        let lost = leader.lost_workers(cluster).map(|lost| &lost.info);
+        targets.extend(lost.chain(leader.absent_workers(cluster)).map(to_target));
+    }
 
     for cordon in cluster.cordons() {
         match targets

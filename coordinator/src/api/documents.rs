@@ -329,6 +329,7 @@ pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, 
         None => BTreeSet::new(),
     };
     let conditions = Conditions::of(context);
+    let alerts = context.alerts.clone();
     let mlflow = context.mlflow.address().map(str::to_owned);
 
     let read = context.app.read(move |view| {
@@ -363,6 +364,7 @@ pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, 
             notices: conditions.notices(view),
             pools: conditions.pools,
             settings: bonfire_domain::model::settings::known(),
+            attention: alerts.attention(view, &unreachable),
         };
         (document, view.cluster.applied().0)
     });

@@ -1,11 +1,20 @@
-//! Logs what happens in the fleet: sweeps, workers, failed attempts, and why sweeps wait.
+//! Logs what the state machines return: sweeps, attempts, workers, and why sweeps wait.
+
+mod attempts;
+mod changes;
 
 use std::collections::BTreeMap;
 
+use bonfire_domain::admission::hide_secrets_of;
 use bonfire_domain::cluster::SweepState;
+use bonfire_domain::leader::Action;
 use bonfire_domain::messages::command::Admission;
 use bonfire_domain::messages::effect::Effect;
-use bonfire_domain::{Cluster, Leader, SweepId};
+use bonfire_domain::messages::order::Order;
+use bonfire_domain::{Cluster, Leader, SweepId, TrialId, WorkerId};
+
+use self::attempts::AttemptLogger;
+pub(crate) use self::changes::RequestedChange;
 
 /// The reasons why sweeps wait are checked after this many ticks.
 const TICKS_BETWEEN_CHECKS: u32 = 10;
@@ -15,60 +24,121 @@ pub(super) struct EventLogger {
     ticks: u32,
     /// The last logged reason of each waiting sweep.
     reasons: BTreeMap<SweepId, String>,
+    /// The last logged admission of each worker.
+    admissions: BTreeMap<WorkerId, Admission>,
+    attempts: AttemptLogger,
 }
 
 impl EventLogger {
+    /// The logger of a coordinator that has just become the leader.
+    pub(super) fn take_over(cluster: &Cluster, leader: &Leader) -> EventLogger {
+        EventLogger {
+            attempts: AttemptLogger::take_over(cluster, leader),
+            ..EventLogger::default()
+        }
+    }
+
     /// Logs an effect if it is interesting for users.
-    pub(super) fn log(&self, cluster: &Cluster, effect: &Effect) {
-        match effect {
+    pub(super) fn log(&mut self, cluster: &Cluster, leader: &Leader, effect: &Effect) {
+        match *effect {
             Effect::SweepCreated { sweep } => {
-                if let Some(sweep) = cluster.sweep(*sweep) {
-                    tracing::info!(sweep = sweep.name, "a sweep started");
+                if let Some(sweep) = cluster.sweep(sweep) {
+                    tracing::info!(sweep = sweep.name, user = sweep.owner(), "a sweep started");
                 }
             }
             Effect::SweepEnded { sweep } => {
-                if let Some(sweep) = cluster.sweep(*sweep) {
-                    let state = sweep.state.name();
-                    let reason = sweep.reason.as_deref().unwrap_or_default();
-                    tracing::info!(sweep = sweep.name, state, reason, "a sweep ended");
-                }
-            }
-            Effect::TrialReady { trial, tries } if *tries > 0 => {
-                if let Some(sweep) = cluster.sweep(trial.sweep)
-                    && let Some(trial) = sweep.trial(trial.number)
-                {
-                    let name = format!("{}/{}", sweep.name, trial.number);
-                    let attempt = trial.attempt.0;
-                    let reason = trial.reason.as_deref().unwrap_or_default();
-                    tracing::info!(trial = name, attempt, reason, "an attempt failed");
-                }
-            }
-            Effect::Reinstated { id } => {
-                if let Some(sweep) = cluster.sweep(id.trial.sweep) {
+                if let Some(sweep) = cluster.sweep(sweep) {
+                    let reason = sweep.reason.as_deref();
                     tracing::info!(
-                        trial = sweep.label_of(id.trial.number),
-                        attempt = id.attempt.0,
-                        "a lost worker is back, and its copy of a trial overrules the restart"
+                        sweep = sweep.name,
+                        user = sweep.owner(),
+                        state = sweep.state.name(),
+                        reason = reason.map(|reason| hide_secrets_of(&sweep.spec, reason)),
+                        "a sweep ended"
                     );
                 }
             }
-            Effect::WorkerChanged { worker } => {
-                if let Some(worker) = cluster.worker(*worker) {
-                    let name = &worker.info.name;
-                    let slots = worker.info.slots.len();
-                    match &worker.admission {
-                        Admission::Open => tracing::info!(name, slots, "a worker accepts trials"),
-                        Admission::Draining => {
-                            tracing::info!(name, "a worker accepts no new trials")
-                        }
-                        Admission::Quarantined { reason } => {
-                            tracing::warn!(name, reason, "a worker is quarantined");
-                        }
-                    }
+            Effect::Start { slot, id } => self.attempts.started(cluster, leader, id, Some(slot)),
+            Effect::TrialAssigned { id, .. } => self.attempts.started(cluster, leader, id, None),
+            Effect::Stop { id, .. } => self.attempts.stopping(id, leader.why_stopping(cluster, id)),
+            Effect::TrialReady { trial, tries } => {
+                self.attempts.log_end(cluster, leader, trial);
+                if tries > 0
+                    && let Some(sweep) = cluster.sweep(trial.sweep)
+                {
+                    tracing::debug!(
+                        sweep = sweep.name,
+                        trial = sweep.label_of(trial.number),
+                        failures_in_a_row = tries,
+                        "a trial is retried after a delay"
+                    );
                 }
             }
-            Effect::WorkerLost { name, .. } => tracing::info!(name, "a worker is gone"),
+            Effect::TrialEnded { trial } => {
+                // The end of an attempt already has the trial's new state.
+                let had_attempt = self.attempts.log_end(cluster, leader, trial);
+                if !had_attempt {
+                    log_trial_end(cluster, trial);
+                }
+            }
+            Effect::WorkerChanged { worker } => self.log_admission(cluster, worker),
+            Effect::WorkerLost { worker, ref name } => {
+                self.admissions.remove(&worker);
+                let mut lost_workers = leader.lost_workers(cluster);
+                match lost_workers.find(|lost| lost.info.worker == worker) {
+                    Some(lost) => {
+                        tracing::warn!(worker = name, reason = %lost.reason, "a worker is lost");
+                    }
+                    None => tracing::info!(worker = name, "a worker has left or was restarted"),
+                }
+            }
+            Effect::Refused(ref refusal) => {
+                tracing::debug!(reason = %refusal, "a command is refused");
+            }
             _ => {}
+        }
+    }
+
+    /// Must be called after each batch of effects.
+    pub(super) fn finish_batch(&mut self, cluster: &Cluster, leader: &Leader) {
+        self.attempts.find_ends(cluster, leader, false);
+    }
+
+    /// Logs an action of the leader if no effect will show it.
+    pub(super) fn log_action(&mut self, action: &Action) {
+        match action {
+            Action::Propose { commands, .. } => {
+                for command in commands {
+                    self.attempts.proposed(command);
+                }
+            }
+            Action::Order {
+                order: Order::TakeBack { id },
+                ..
+            } => {
+                let reason = "it still waits for its slot, and may start sooner on another one";
+                self.attempts.stopping(*id, Some(reason.to_owned()));
+            }
+            _ => {}
+        }
+    }
+
+    fn log_admission(&mut self, cluster: &Cluster, id: WorkerId) {
+        let Some(state) = cluster.worker(id) else {
+            return;
+        };
+        if self.admissions.insert(id, state.admission.clone()).as_ref() == Some(&state.admission) {
+            return;
+        }
+
+        let worker = &state.info.name;
+        let slots = state.info.slots.len();
+        match &state.admission {
+            Admission::Open => tracing::info!(worker, slots, "a worker accepts trials"),
+            Admission::Draining => tracing::info!(worker, "a worker accepts no new trials"),
+            Admission::Quarantined { reason } => {
+                tracing::warn!(worker, reason, "a worker is quarantined");
+            }
         }
     }
 
@@ -78,6 +148,8 @@ impl EventLogger {
         if self.ticks != 0 {
             return;
         }
+
+        self.attempts.find_ends(cluster, leader, true);
         for (sweep, reason) in self.changed_reasons(cluster, leader) {
             tracing::info!(sweep, "{reason}");
         }
@@ -112,6 +184,23 @@ impl EventLogger {
 
         self.reasons = reasons;
         changed
+    }
+}
+
+/// Logs the end of a trial that had no running attempt.
+fn log_trial_end(cluster: &Cluster, id: TrialId) {
+    if let Some(sweep) = cluster.sweep(id.sweep)
+        && let Some(trial) = sweep.trial(id.number)
+    {
+        tracing::info!(
+            sweep = sweep.name,
+            trial = sweep.label_of(id.number),
+            user = sweep.owner(),
+            trial_state = trial.state.name(),
+            value = trial.value,
+            reason = trial.why().map(|why| hide_secrets_of(&sweep.spec, &why)),
+            "a trial ended"
+        );
     }
 }
 

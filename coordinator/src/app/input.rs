@@ -1,5 +1,6 @@
 //! Inputs of the main loop.
 
+use super::event_logger::RequestedChange;
 use super::waiting_clients::{AskKey, AskReply};
 use bonfire_consensus::LogDone;
 use bonfire_domain::WorkerId;
@@ -51,6 +52,8 @@ pub(crate) enum Input {
     /// change of the group of coordinators.
     Propose {
         data: Vec<u8>,
+        /// What the text log says about the entry.
+        changes: Vec<RequestedChange>,
         reply: oneshot::Sender<Result<Vec<Effect>, AppError>>,
     },
     /// A client wants a trial of an external sweep, whose trials clients run themselves.

@@ -336,7 +336,16 @@ impl MainLoop {
                     self.step_leader(time, message);
                 }
             }
-            Input::Propose { data, reply } => self.propose(data, reply),
+            Input::Propose {
+                data,
+                changes,
+                reply,
+            } => {
+                for change in changes {
+                    change.log(self.host.machine().cluster());
+                }
+                self.propose(data, reply);
+            }
             Input::AskTrial { key, client, reply } => {
                 self.waiting_clients.add(key, client, reply);
                 let AskKey { sweep, request } = key;

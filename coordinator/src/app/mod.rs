@@ -26,6 +26,7 @@ use bonfire_domain::{Digest, SweepId};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::access::caller::caller;
+use event_logger::RequestedChange;
 use input::StateReader;
 
 pub(crate) use attempts::Attempts;
@@ -90,26 +91,35 @@ impl App {
             _ => command,
         };
         let commands: Vec<Command> = commands.into_iter().map(with_caller).collect();
-        self.append(command::encode(&commands)).await
+        let changes = commands.iter().filter_map(RequestedChange::of).collect();
+        self.append(command::encode(&commands), changes).await
     }
 
     /// Proposes a change of the runs database, and waits until a majority of the coordinators has
     /// stored the change.
     pub(crate) async fn append_runs_change(&self, data: &[u8]) -> Result<(), AppError> {
         let entry = [&special_entries::RUNS_PREFIX, data].concat();
-        self.append(entry).await.map(drop)
+        self.append(entry, Vec::new()).await.map(drop)
     }
 
     /// Proposes a change of the group of coordinators, which ends this log and so the main loop.
     /// Therefore even a success returns an error: [`AppError::Stopping`].
     pub(crate) async fn change_members(&self, change: &MembershipChange) -> Result<(), AppError> {
-        self.append(change.encode()).await.map(drop)
+        self.append(change.encode(), Vec::new()).await.map(drop)
     }
 
     /// Adds an entry to the log and waits until it is applied.
-    async fn append(&self, data: Vec<u8>) -> Result<Vec<Effect>, AppError> {
+    async fn append(
+        &self,
+        data: Vec<u8>,
+        changes: Vec<RequestedChange>,
+    ) -> Result<Vec<Effect>, AppError> {
         let (reply, answer) = oneshot::channel();
-        self.try_send(Input::Propose { data, reply })?;
+        self.try_send(Input::Propose {
+            data,
+            changes,
+            reply,
+        })?;
         self.wait_for_answer(answer).await?
     }
 
@@ -251,7 +261,7 @@ mod tests {
         };
         let (read, appended, asked, ()) = tokio::join!(
             app.read_local(|_| ()),
-            app.append(Vec::new()),
+            app.append(Vec::new(), Vec::new()),
             app.ask_trial(SweepId(0), 1),
             async {
                 while queue.len() < 3 {

@@ -5,31 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bonfire_domain::cluster::{Revision, Sweep, SweepState, TrialState};
-use bonfire_domain::spec::Notify;
 use bonfire_domain::{SweepId, view};
-use bonfire_proto::backoff::BackoffSchedule;
-use bonfire_web::Client;
-use bytes::Bytes;
-use http::{Uri, header};
-use ring::hmac;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::webhooks::{FLUSH_TIMEOUT, Webhook, Webhooks};
 use crate::app::{App, AppError, View};
 
-/// Timeout for the response to a notification.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of attempts to deliver a notification, and the pauses between them.
-const ATTEMPTS: u32 = 6;
-const PAUSES: BackoffSchedule =
-    BackoffSchedule::new(Duration::from_secs(1), Duration::from_secs(16));
 /// Pause before the sweeps are read again if the main loop is busy.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
-/// Maximum time for delivering the last notifications before the coordinator ends.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-const SIGNATURE_HEADER: &str = "x-bonfire-signature";
 
 #[derive(Clone, Debug)]
 struct SweepStatus {
@@ -40,7 +26,7 @@ struct SweepStatus {
 type SweepStatuses = BTreeMap<SweepId, SweepStatus>;
 
 struct Message {
-    webhook: Notify,
+    webhook: Webhook,
     body: Value,
 }
 
@@ -52,19 +38,8 @@ struct Changes {
     messages: Vec<(SweepId, Message)>,
 }
 
-/// Creates an HTTP client. Logs the error if that fails.
-pub(crate) fn client() -> Option<Client> {
-    bonfire_web::client()
-        .inspect_err(|error| tracing::warn!(%error, "cannot send notifications"))
-        .ok()
-}
-
 /// Watches all sweeps until the coordinator stops. Events from before the call are not reported.
-pub(crate) async fn run(app: App, stop: CancellationToken) {
-    let Some(http) = client() else {
-        return;
-    };
-
+pub(crate) async fn run(app: App, webhooks: Webhooks, stop: CancellationToken) {
     let mut changes = app.changes();
     let mut last_revision = None;
     let mut is_stopping = false;
@@ -99,7 +74,7 @@ pub(crate) async fn run(app: App, stop: CancellationToken) {
                 for (sweep, message) in update.messages {
                     let queue = queues.entry(sweep).or_insert_with(|| {
                         let (sender, receiver) = mpsc::unbounded_channel();
-                        deliveries.spawn(deliver(http.clone(), receiver));
+                        deliveries.spawn(deliver(webhooks.clone(), receiver));
                         sender
                     });
                     // Only fails if the task has panicked.
@@ -125,12 +100,17 @@ pub(crate) async fn run(app: App, stop: CancellationToken) {
 
     drop(queues); // ends the tasks after their last messages
     deliveries.close();
-    let _ = tokio::time::timeout(FLUSH_TIMEOUT, deliveries.wait()).await;
+    let flushed = tokio::time::timeout(FLUSH_TIMEOUT, deliveries.wait()).await;
+    if flushed.is_err() {
+        tracing::error!(
+            "the webhook of a sweep has not accepted its last message, and the coordinator ends or no longer leads: check notify.url"
+        );
+    }
 }
 
 /// Sends the messages of a sweep in order. If several better trials are found while a message is
 /// being sent, only the last of these trials is reported.
-async fn deliver(http: Client, mut queue: mpsc::UnboundedReceiver<Message>) {
+async fn deliver(webhooks: Webhooks, mut queue: mpsc::UnboundedReceiver<Message>) {
     let is_best = |message: &Message| message.body["event"] == "best";
     let mut messages = Vec::new();
     while queue.recv_many(&mut messages, usize::MAX).await > 0 {
@@ -138,7 +118,7 @@ async fn deliver(http: Client, mut queue: mpsc::UnboundedReceiver<Message>) {
         messages.reverse();
         messages.dedup_by(|earlier, later| is_best(earlier) && is_best(later));
         for message in messages.drain(..).rev() {
-            send(http.clone(), message.webhook, message.body).await;
+            webhooks.send(&message.webhook, message.body).await;
         }
     }
 }
@@ -171,7 +151,10 @@ fn changes_since(
             for event in events(previous.get(&sweep.id), &status).filter(|e| notify.tells(e)) {
                 let row = view::sweep_row(sweep, view.time.wall);
                 let message = Message {
-                    webhook: notify.clone(),
+                    webhook: Webhook {
+                        notify: notify.clone(),
+                        of: sweep.name.clone(),
+                    },
                     body: body(event, &row, last_error(sweep)),
                 };
                 messages.push((sweep.id, message));
@@ -267,76 +250,9 @@ fn summary(event: &str, row: &view::SweepRow, error: Option<&str>) -> String {
     text
 }
 
-/// The signature of a notification: HMAC-SHA256 in hexadecimal digits.
-fn sign(key: &str, body: &[u8]) -> String {
-    let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
-    let signature = hmac::sign(&key, body);
-    format!("sha256={}", bonfire_domain::hex(signature.as_ref()))
-}
-
-/// Sends a notification. Tries again if that fails.
-pub(crate) async fn send(http: Client, notify: Notify, mut body: Value) {
-    // The text may quote what a program has printed. It is escaped, because Slack reads
-    // `<!channel>` and `<URL|words>` as markup.
-    if let Some(Value::String(text)) = body.get_mut("text") {
-        *text = text
-            .replace('&', "&amp;")
-            .replace('<', "&lt;")
-            .replace('>', "&gt;");
-    }
-
-    let bytes = Bytes::from(body.to_string());
-    let mut signature = None;
-    if !notify.secret.is_empty() {
-        let Ok(key) = std::env::var(&notify.secret) else {
-            let name = &notify.secret;
-            tracing::warn!(
-                name,
-                "the environment variable that notify.secret names is not set: the notification is not sent"
-            );
-            return;
-        };
-        signature = Some(sign(&key, &bytes));
-    }
-
-    let mut problem = String::new();
-    for attempt in 0..ATTEMPTS {
-        if attempt > 0 {
-            tokio::time::sleep(PAUSES.nth(attempt - 1)).await;
-        }
-        let mut request = http
-            .post(&notify.url)
-            .timeout(RESPONSE_TIMEOUT)
-            .header(header::CONTENT_TYPE, "application/json");
-        if let Some(signature) = &signature {
-            request = request.header(SIGNATURE_HEADER, signature);
-        }
-
-        problem = match request.body(bytes.clone()).send().await {
-            Ok(response) if response.status().is_success() => return,
-            Ok(response) => format!("the server responded with {}", response.status()),
-            Err(error) if error.is_builder() => {
-                tracing::warn!(error = bonfire_web::reason(&error), "notify.url is invalid");
-                return;
-            }
-            Err(error) => bonfire_web::reason(&error),
-        };
-    }
-
-    let host = host(&notify.url);
-    tracing::warn!(host, problem, "a notification could not be delivered");
-}
-
-/// The host of a URL. The rest of the URL may contain a secret, as with chat services, and must not
-/// be logged.
-fn host(url: &str) -> String {
-    let url = url.parse::<Uri>().ok();
-    let host = url.as_ref().and_then(Uri::host);
-    host.unwrap_or_default().to_owned()
-}
-
 #[cfg(test)]
 mod tests {
+    use bonfire_domain::spec::Notify;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -378,30 +294,18 @@ mod tests {
         let (queue, messages) = mpsc::unbounded_channel();
         for (event, best) in [("best", 3), ("best", 2), ("ended", 2), ("best", 1)] {
             let body = json!({ "event": event, "best": best });
-            let webhook = notify.clone();
+            let webhook = Webhook {
+                notify: notify.clone(),
+                of: "a".to_owned(),
+            };
             queue.send(Message { webhook, body }).unwrap();
         }
         drop(queue);
-        deliver(client().unwrap(), messages).await;
+        deliver(Webhooks::default(), messages).await;
         for (event, best) in [("best", 2), ("ended", 2), ("best", 1)] {
             let expected = json!({ "event": event, "best": best });
             assert_eq!(bodies.try_recv().unwrap(), expected.to_string());
         }
         assert!(bodies.try_recv().is_err());
-    }
-
-    #[test]
-    fn only_the_host_of_a_url_is_logged() {
-        let url = "https://me:password@example.org:8443/hooks/secret?key=secret";
-        assert_eq!(host(url), "example.org");
-        assert_eq!(host("no url"), "");
-    }
-
-    #[test]
-    fn signatures_match_the_standard() {
-        // RFC 4231, test case 2.
-        let found = sign("Jefe", b"what do ya want for nothing?");
-        let expected = "sha256=5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843";
-        assert_eq!(found, expected);
     }
 }

@@ -4,7 +4,7 @@
 //! Notices are conditions that may delay trials, although the coordinator is ready.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
@@ -44,6 +44,9 @@ pub(crate) struct Health {
     notices: Arc<RwLock<BTreeMap<Notice, NoticeRecord>>>,
     /// How often [`Notice::Store`] was set.
     store_failures: Arc<AtomicU64>,
+    /// Whether a blob upload hit a full disk within the last minute, and no later upload has
+    /// succeeded.
+    pub(crate) is_full: Arc<AtomicBool>,
 }
 
 impl Health {
@@ -67,6 +70,21 @@ impl Health {
     pub(crate) fn problems(&self) -> Option<String> {
         let problems: Vec<String> = self.read().values().cloned().collect();
         (!problems.is_empty()).then(|| problems.join("\n"))
+    }
+
+    /// What cannot be written because the disk is full, with the remedy.
+    pub(crate) fn full_disk(&self) -> Option<String> {
+        let problems = self.read();
+        let problem = problems
+            .get(&Component::Log)
+            .or(problems.get(&Component::Tracker));
+        let text = "the coordinator's disk is full: free some space, and it continues by itself";
+        let of_uploads = || {
+            self.is_full
+                .load(Ordering::Relaxed)
+                .then(|| text.to_owned())
+        };
+        problem.cloned().or_else(of_uploads)
     }
 
     /// Records a notice with the cause and remedy of a condition. Returns true if the notice is not

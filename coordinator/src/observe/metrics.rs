@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bonfire_domain::cluster::UserGpus;
 use bonfire_domain::view::MachineDocument;
+use bonfire_domain::view::alerts::AlertDocument;
 use bonfire_proto::prometheus::escape_label;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -44,6 +45,7 @@ pub(crate) struct Metrics {
     workers_connected: Gauge<i64>,
     /// The holds of workers and GPUs.
     set_aside: Family<HoldLabels, Gauge<i64>>,
+    needs_attention: Family<AlertLabels, Gauge<i64>>,
     sweeps: Family<StateLabel, Gauge<i64>>,
     trials: Family<StateLabel, Gauge<i64>>,
     sweeps_waiting: Gauge<i64>,
@@ -66,6 +68,16 @@ struct HoldLabels {
     /// Empty for the whole worker.
     device: String,
     state: &'static str,
+}
+
+/// What needs a person. The labels that do not apply are empty.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct AlertLabels {
+    state: String,
+    worker: String,
+    device: String,
+    coordinator: String,
+    sweep: String,
 }
 
 /// A check of a dataset.
@@ -108,6 +120,7 @@ pub(crate) struct GaugeValues {
     pub(crate) workers_connected: usize,
     /// Worker, device and state of each hold.
     pub(crate) set_aside: Vec<(String, String, &'static str)>,
+    pub(crate) attention: Vec<AlertDocument>,
     pub(crate) sweeps: Vec<(&'static str, u64)>,
     pub(crate) trials: Vec<(&'static str, u64)>,
     pub(crate) sweeps_waiting: usize,
@@ -192,6 +205,7 @@ impl Metrics {
                 "set_aside",
                 "Reasons for which a worker or one of its GPUs gets no trials",
             ),
+            needs_attention: register(to, "needs_attention", "Troubles that need a person"),
             ready: register(to, "ready", "1 if the coordinator can do its work"),
             store_failing: register(
                 to,
@@ -254,6 +268,19 @@ impl Metrics {
                 state,
             };
             self.set_aside.get_or_create(&labels).inc();
+        }
+
+        self.needs_attention.clear();
+        for alert in &values.attention {
+            let label = |name: &Option<String>| escape_label(name.as_deref().unwrap_or_default());
+            let labels = AlertLabels {
+                state: alert.state.clone(),
+                worker: label(&alert.worker),
+                device: label(&alert.device),
+                coordinator: label(&alert.coordinator),
+                sweep: label(&alert.sweep),
+            };
+            self.needs_attention.get_or_create(&labels).inc();
         }
 
         for (state, n) in &values.sweeps {

@@ -39,7 +39,7 @@ use crate::blobs::missing_blobs::{fetch, fetch_missing_regularly};
 use crate::config::CoordinatorConfig;
 use crate::config::error::{RunError, StartError};
 use crate::observe::clock::Clock;
-use crate::observe::health::Health;
+use crate::observe::health::{Component, Health};
 use crate::observe::metrics::Metrics;
 use crate::replication::group::Coordinators;
 use crate::replication::messages::Peers;
@@ -74,6 +74,8 @@ const BIND_ATTEMPTS: u32 = 40;
 
 /// This coordinator as a node of the group.
 struct Node {
+    /// The health in the current role, for the alert about a full disk.
+    health: tokio::sync::watch::Sender<Health>,
     config: Arc<CoordinatorConfig>,
     disk: Arc<Disk>,
     peer_server: PeerServer,
@@ -195,6 +197,9 @@ impl Node {
             let opened = tokio::task::spawn_blocking(move || disk.open_log()).await;
             match opened.map_err(|_| RunError::Panicked)? {
                 Err(StartError::Log(error)) if error.is_full() => {
+                    self.health
+                        .borrow()
+                        .set_problem(Component::Log, error.to_string());
                     if !is_warning_logged {
                         is_warning_logged = true;
                         tracing::warn!(%error, "the disk is full: this coordinator waits until there is space");
@@ -239,6 +244,7 @@ impl Node {
 
         let clock = Clock::start(self.disk.data.last_time());
         let health = Health::default();
+        self.health.send_replace(health.clone());
         let (message_sender, messages) = mpsc::unbounded_channel();
         let leader = leader_sender.subscribe();
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::interface::{self, PeerServer};
@@ -10,6 +11,8 @@ use super::{Node, bootstrap, first_snapshot, runs_follower};
 use crate::config::CoordinatorConfig;
 use crate::config::data_dir::has_log;
 use crate::config::error::{RunError, StartError};
+use crate::controllers::alerts::watch_own_disk;
+use crate::observe::health::Health;
 use crate::observe::metrics::Metrics;
 use crate::server::disk::Disk;
 use crate::server::listen::{bind, publish_address};
@@ -62,8 +65,19 @@ pub(crate) async fn start(
     let worker_token = disk.worker_token.clone();
     let address = config.listen;
 
+    let (health, current_health) = watch::channel(Health::default());
+    let nodes = peer_server.nodes();
+    let own_address = nodes.addresses.get(&nodes.own_id).cloned();
+    tokio::spawn(watch_own_disk(
+        current_health,
+        own_address.unwrap_or_else(|| address.to_string()),
+        config.notify.clone(),
+        shutdown.clone(),
+    ));
+
     let handle = tokio::spawn(async move {
         let node = Node {
+            health,
             config,
             disk: Arc::new(disk),
             peer_server,

@@ -32,10 +32,12 @@ use crate::blobs::references::BlobUsers;
 use crate::blobs::store::{LeaseParts, Store};
 use crate::config::CoordinatorConfig;
 use crate::config::error::{RunError, StartError};
+use crate::controllers::alerts::Alerts;
 use crate::controllers::mlflow::{Links, Mlflow, MlflowParts};
 use crate::controllers::pools::{self, PoolsHandle, PoolsParts};
 use crate::controllers::replicas::Replicas;
 use crate::controllers::retraining::Retrainer;
+use crate::controllers::webhooks::Webhooks;
 use crate::controllers::{deployments, notifications};
 use crate::observe::clock::Clock;
 use crate::observe::health::{Component, Health};
@@ -176,13 +178,23 @@ impl LeaderServices {
             restore_mark,
         });
 
+        let own_address = |nodes: &Coordinators| nodes.addresses.get(&nodes.own_id).cloned();
+        let own_address = parts.nodes.as_ref().and_then(own_address);
+        let alerts = Alerts {
+            webhooks: Webhooks::default(),
+            health: parts.health.clone(),
+            address: own_address.unwrap_or_else(|| parts.address.to_string()),
+            nodes: parts.nodes.clone(),
+            replicator: parts.replicator.clone(),
+        };
+
         let context = Context {
             mlflow,
             pools,
             stack_requests: StackRequests::default(),
             replicas: Replicas::new(parts.clock.now().now.0),
             http: http::serving::client(),
-            is_full: Arc::default(),
+            alerts,
             places: Arc::new(crate::blobs::places::InPlaceSources::new(
                 parts.config,
                 disk.data.path(),
@@ -253,10 +265,17 @@ impl LeaderServices {
         );
 
         let mut background = spawn_controllers(&context, parts.messages);
-        let webhook = parts.config.notify.clone();
-        let holds = crate::controllers::holds::run(context.app.clone(), webhook, stop.clone());
+        // A command that only shows the state should not wait for a webhook.
+        if !parts.config.only_reads {
+            let alerts = context.alerts.clone();
+            let notify = parts.config.notify.clone();
+            background.push(tokio::spawn(alerts.run(
+                context.app.clone(),
+                notify,
+                stop.clone(),
+            )));
+        }
         background.extend([
-            tokio::spawn(holds),
             tokio::spawn(tick(context.clone(), readiness)),
             tokio::spawn(seal_segments(context.clone(), stored_segments)),
             tokio::spawn(store_time(
@@ -393,7 +412,11 @@ fn spawn_controllers(
     let mut tasks = vec![
         tokio::spawn(deletions),
         tokio::spawn(janitor.clone().delete_orphans(stop.clone())),
-        tokio::spawn(notifications::run(app.clone(), stop.clone())),
+        tokio::spawn(notifications::run(
+            app.clone(),
+            context.alerts.webhooks.clone(),
+            stop.clone(),
+        )),
         tokio::spawn(context.mlflow.clone().run(stop.clone())),
         tokio::spawn(deployment_controller),
         tokio::spawn(super::held_steps::run(context.clone())),

@@ -22,15 +22,16 @@ pub(super) async fn watch_versions(context: Context) {
     let watch = async {
         let mut is_upgraded = BTreeMap::new();
         let mut interval = tokio::time::interval(CHECK_PAUSE);
+        let mut exists = true; // until the first answers
         loop {
-            interval.tick().await;
-            is_upgraded.extend(who_knows(replicator, REINSTATED_ATTEMPTS).await);
-
-            let exists = is_upgraded.values().any(|is_upgraded| !is_upgraded);
             let input = Input::Leader(leader::Input::OlderCoordinator { exists });
             if context.app.send(input).await.is_err() {
                 return;
             }
+
+            interval.tick().await;
+            is_upgraded.extend(who_knows(replicator, REINSTATED_ATTEMPTS).await);
+            exists = is_upgraded.values().any(|is_upgraded| !is_upgraded);
         }
     };
     context.stop.run_until_cancelled(watch).await;

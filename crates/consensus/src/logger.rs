@@ -48,7 +48,9 @@ impl Drain for ToTracing {
                 tracing::enabled!(target: "raft", tracing::Level::ERROR)
             }
             Level::Warning => tracing::enabled!(target: "raft", tracing::Level::WARN),
-            _ => tracing::enabled!(target: "raft", tracing::Level::DEBUG),
+            Level::Info => tracing::enabled!(target: "raft", tracing::Level::DEBUG),
+            // These messages quote log entries, which contain the addresses of webhooks.
+            Level::Debug | Level::Trace => false,
         }
     }
 }

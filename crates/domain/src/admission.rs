@@ -32,7 +32,7 @@ use crate::validate::{
 };
 pub use data_files::{ROWS_AS_FILES, data_files_problems};
 pub use memory::describe_memory;
-pub use secrets::secret_warnings;
+pub use secrets::{hide_secrets_of, hide_values, secret_values, secret_warnings};
 
 /// Where a spec comes from. The stage decides which settings are filled in, and which problems
 /// count.

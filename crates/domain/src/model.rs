@@ -1,5 +1,6 @@
 //! Plain data types that all other modules share.
 
+pub mod alert;
 pub mod allocation;
 pub mod arguments;
 pub mod capability;

@@ -1,6 +1,7 @@
 //! The JSON documents that scripts read, built from the replicated state. Field names do not change
 //! once they are released.
 
+pub mod alerts;
 mod artifacts;
 mod attempts;
 mod confirmation;

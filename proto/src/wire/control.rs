@@ -24,9 +24,11 @@ pub const PATH_BYTES_MAX: usize = 1_024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Submit {
     /// A random number. Repeating the request with the same number returns the same sweep.
+    /// With 0, no request is a repeat.
     pub request_id: u64,
+    /// If empty, the name in the spec.
     pub name: String,
-    /// The canonical spec as JSON.
+    /// The canonical spec as JSON. In a call of `Submit`, also a spec as users write it.
     pub spec: String,
     pub dataset: Option<Digest>,
     /// Use exactly this name; otherwise a random suffix of three characters is added.
@@ -50,6 +52,7 @@ pub struct ControlTrial {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fork {
     /// A random number. Repeating the request with the same number returns the same trial.
+    /// With 0, no request is a repeat.
     pub request_id: u64,
     pub trial: String,
     /// The step of the checkpoint; `None` for the latest.
@@ -96,6 +99,8 @@ pub enum Admit {
     Close,
     Drain,
     Quarantine,
+    /// Forgets a worker that is lost or away.
+    Remove,
 }
 
 /// A JSON document.
@@ -124,8 +129,8 @@ impl TryFrom<pb::SubmitRequest> for Submit {
     fn try_from(m: pb::SubmitRequest) -> Result<Submit, WireError> {
         Ok(Submit {
             request_id: m.request,
-            name: non_empty_text("name", m.name, NAME_BYTES_MAX)?,
-            spec: text("spec_json", m.spec_json, SPEC_BYTES_MAX)?,
+            name: text("name", m.name, NAME_BYTES_MAX)?,
+            spec: non_empty_text("spec_json", m.spec_json, SPEC_BYTES_MAX)?,
             dataset: digest_or_none("dataset", &m.dataset)?,
             fixed_name: m.fixed_name,
             origin: Origin::try_from(m.origin.unwrap_or_default())?,
@@ -342,6 +347,7 @@ impl From<SetAdmission> for pb::AdmitRequest {
             Admit::Close => Wire::Closed,
             Admit::Drain => Wire::Draining,
             Admit::Quarantine => Wire::Quarantined,
+            Admit::Remove => Wire::Removed,
         };
         pb::AdmitRequest {
             worker: request.worker,
@@ -360,10 +366,11 @@ impl TryFrom<pb::AdmitRequest> for SetAdmission {
             Wire::Open => (Admit::Open, DETAIL_BYTES_MAX),
             Wire::Closed => (Admit::Close, super::LABEL_BYTES_MAX),
             Wire::Draining => (Admit::Drain, super::LABEL_BYTES_MAX),
-            Wire::Quarantined if m.gpu.is_some() => {
+            Wire::Quarantined | Wire::Removed if m.gpu.is_some() => {
                 return Err(WireError::new("gpu", "a GPU can only be closed or drained"));
             }
             Wire::Quarantined => (Admit::Quarantine, DETAIL_BYTES_MAX),
+            Wire::Removed => (Admit::Remove, DETAIL_BYTES_MAX),
             Wire::Unspecified => return Err(WireError::missing("admission")),
         };
 

@@ -86,6 +86,7 @@ impl From<StartOrder> for pb::Start {
             changed_parameters: order.changed_parameters,
             lacks_value: order.lacks_value,
             until_step: order.until_step,
+            user: order.user,
         }
     }
 }
@@ -124,6 +125,7 @@ impl TryFrom<pb::Start> for StartOrder {
             changed_parameters: m.changed_parameters,
             lacks_value: m.lacks_value,
             until_step: m.until_step,
+            user: m.user,
         })
     }
 }

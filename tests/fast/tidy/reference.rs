@@ -1,10 +1,11 @@
-//! Checks that `docs/reference/interfaces.md` names each field of the JSON documents and each
-//! metric of the coordinator.
+//! Checks that `docs/reference/interfaces.md` names each field of the JSON documents, and
+//! `monitoring.md` each metric of the coordinator.
 
 use super::tree::{SourceFile, files};
 use super::{assert_clean, assert_one};
 
 const PAGE: &str = "docs/reference/interfaces.md";
+const METRICS_PAGE: &str = "docs/reference/monitoring.md";
 /// The folder with the documents' types.
 const DOCUMENTS: &str = "crates/domain/src/view";
 /// The types in these files of that folder are never written to a document for users.
@@ -17,14 +18,14 @@ const NOT_WRITTEN: [&str; 4] = [
 const METRICS: &str = "coordinator/src/observe/metrics.rs";
 
 fn check_reference(files: &[SourceFile]) -> Vec<String> {
-    let page = files
-        .iter()
-        .find(|file| file.path == PAGE)
-        .map_or("", |page| &page.text);
+    let text_of = |page: &str| {
+        let file = files.iter().find(|file| file.path == page);
+        file.map_or("", |file| &file.text)
+    };
     let mut wrong = Vec::new();
-    let mut demand = |path: &str, name: &str| {
-        if !page.contains(&format!("`{name}`")) {
-            wrong.push(format!("{PAGE}: lacks `{name}` of {path}"));
+    let mut demand = |page: &str, path: &str, name: &str| {
+        if !text_of(page).contains(&format!("`{name}`")) {
+            wrong.push(format!("{page}: lacks `{name}` of {path}"));
         }
     };
     let has_documents = |file: &&SourceFile| {
@@ -44,8 +45,9 @@ fn check_reference(files: &[SourceFile]) -> Vec<String> {
                 .and_then(|(_, name)| name.split('"').next());
             if let Some(name) = name.filter(|name| !name.contains([' ', '(']))
                 && !attribute.contains("(flatten")
+                && attribute != "#[serde(skip)]"
             {
-                demand(&file.path, renamed.unwrap_or(name));
+                demand(PAGE, &file.path, renamed.unwrap_or(name));
             }
             attribute = line;
         }
@@ -56,8 +58,8 @@ fn check_reference(files: &[SourceFile]) -> Vec<String> {
         for call in file.text.split("add(").skip(1) {
             let name = call.split('"').nth(1).unwrap_or_default();
             let counter = format!("`bonfire_{name}_total`");
-            if !page.contains(&counter) {
-                demand(METRICS, &format!("bonfire_{name}"));
+            if !text_of(METRICS_PAGE).contains(&counter) {
+                demand(METRICS_PAGE, METRICS, &format!("bonfire_{name}"));
             }
         }
     }
@@ -73,14 +75,18 @@ fn the_reference_is_complete() {
 #[test]
 fn what_the_reference_lacks_is_found() {
     let file = SourceFile::new;
-    let page = file(PAGE, "| `known` | `bonfire_known_total` |");
+    let page = file(PAGE, "| `known` |");
+    let metrics_page = file(METRICS_PAGE, "| `bonfire_known_total` |");
     let documents = file(
         "crates/domain/src/view/row.rs",
         "    pub known: u32,\n    pub new: u32,\n",
     );
     let metrics = file(METRICS, "add(to, \"known\", \"\");\n");
-    let reference = [page.clone(), documents, metrics];
+    let reference = [page, metrics_page.clone(), documents, metrics];
     assert_one(&check_reference(&reference), &["`new`"]);
     let metrics = file(METRICS, "add(to, \"other\", \"\");\n");
-    assert_one(&check_reference(&[page, metrics]), &["`bonfire_other`"]);
+    assert_one(
+        &check_reference(&[metrics_page, metrics]),
+        &["`bonfire_other`"],
+    );
 }

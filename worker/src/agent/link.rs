@@ -23,6 +23,7 @@ use bonfire_proto::{FromWorker, ToWorker, Token};
 use bonfire_runtime::machine::{clock, remedy};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 
 use self::addresses::CoordinatorAddresses;
 use self::reports::Reports;
@@ -84,7 +85,7 @@ impl Link {
             backoff: Backoff::for_network(seed),
         };
 
-        let task = AbortOnDropHandle::new(tokio::spawn(task.run(to_send)));
+        let task = AbortOnDropHandle::new(tokio::spawn(task.run(to_send).in_current_span()));
         Link {
             outgoing,
             events,

@@ -5,6 +5,7 @@
 //! file of unsent results, from which the next worker in the data folder sends what this worker
 //! could not.
 
+mod attempt_logger;
 mod start;
 
 use std::collections::BTreeSet;
@@ -23,7 +24,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 
+use self::attempt_logger::AttemptLogger;
 use super::blobs::cache::Pin;
 use super::error::{WorkerEnd, WorkerError};
 use super::folder::DataFolder;
@@ -86,20 +89,20 @@ pub async fn run(
             None => greeting::worker_info(&config, worker, &discovery.gpus),
         };
 
-        let (mut agent, mut inputs) = Agent::start(
-            &config,
-            info,
-            &mut folder,
-            discovery.gpus,
-            health,
-            unsent.is_some(),
-        )?;
+        let span = tracing::error_span!("worker", worker = info.name);
+        let (mut agent, mut inputs) = span.in_scope(|| {
+            let gpus = discovery.gpus;
+            Agent::start(&config, info, &mut folder, gpus, health, unsent.is_some())
+        })?;
 
         if let Some(unsent) = unsent {
-            agent.adopt(unsent);
+            span.in_scope(|| agent.adopt(unsent));
         }
 
-        let end = agent.run(&mut inputs, &leave, config.drain_max).await;
+        let end = agent
+            .run(&mut inputs, &leave, config.drain_max)
+            .instrument(span)
+            .await;
         let has_unsent = agent.write_unsent().await;
         if has_unsent {
             tracing::warn!(folder = %config.data_dir.display(), "results that could not be sent are kept; start a worker in this folder to send them");
@@ -150,6 +153,7 @@ struct Agent {
     adopted: BTreeSet<AttemptId>,
     clock: Clock,
     session: Session,
+    attempt_logger: AttemptLogger,
     lifetime: Lifetime,
     link: Link,
     /// Pins the blobs of unacknowledged checkpoints in the cache, because the coordinator may have
@@ -250,7 +254,8 @@ impl Agent {
                     // The coordinator must learn of a health condition before it learns of the end
                     // of an attempt that the condition has caused.
                     self.report_health_conditions();
-                    let session_inputs = self.supervisors.handle_result(result);
+                    let span = self.attempt_logger.span(Some(result.attempt()));
+                    let session_inputs = span.in_scope(|| self.supervisors.handle_result(result));
                     self.step_all(session_inputs);
                 }
                 Some(request) = inputs.loader_requests.recv() => {
@@ -355,7 +360,10 @@ impl Agent {
                     if let Order::Stop { id, save: false } = order
                         && self.adopted.remove(&id)
                     {
-                        tracing::warn!(trial = ?id.trial, "the results that an earlier worker has left do not count: the trial was stopped, or given to another worker; the files of a program are stored all the same");
+                        tracing::warn!(
+                            number = id.trial.number,
+                            "the results that an earlier worker has left do not count: the trial was stopped, or given to another worker; the files of a program are stored all the same"
+                        );
                     }
                     self.step(SessionInput::Order(order));
                 }
@@ -378,7 +386,8 @@ impl Agent {
 
     fn handle_slot_events(&mut self, (slot, events): SlotEvents) {
         for (id, event) in events {
-            let inputs = self.supervisors.handle_event(slot, id, event);
+            let span = self.attempt_logger.span(id);
+            let inputs = span.in_scope(|| self.supervisors.handle_event(slot, id, event));
             self.step_all(inputs);
         }
     }
@@ -392,11 +401,12 @@ impl Agent {
     /// Passes an input to the state machine and carries out the resulting actions. Inputs that
     /// these actions cause are handled recursively.
     fn step(&mut self, input: SessionInput) {
-        if !matches!(input, SessionInput::Tick) {
-            tracing::trace!(?input, "input of the session");
-        }
-
+        self.attempt_logger.log_input(&input);
         for action in self.session.step(self.clock.now(), input) {
+            let span = self
+                .attempt_logger
+                .log_action(&action, &self.info)
+                .entered();
             let inputs = match action {
                 SessionAction::Send(events) => {
                     self.queue_events(events);
@@ -445,6 +455,7 @@ impl Agent {
                     vec![]
                 }
             };
+            drop(span);
             self.step_all(inputs);
         }
     }
@@ -501,7 +512,7 @@ impl Agent {
                 return;
             }
 
-            tracing::trace!(?events, "events sent");
+            tracing::trace!(events = events.len(), "events are sent");
             self.link.send_events(events);
         }
     }

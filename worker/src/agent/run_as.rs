@@ -14,6 +14,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 
 const THREADS_MAX: usize = 8;
 
@@ -84,13 +85,13 @@ impl RunAs {
             .and_then(|ready| ready.clone())
             .ok_or("cannot start a thread")??;
 
-        AbortOnDropHandle::new(handle.spawn(work))
+        AbortOnDropHandle::new(handle.spawn(work.in_current_span()))
             .await
             .map_err(|error| error.to_string())
     }
 
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        let run = self.clone().run(Box::pin(work));
+        let run = self.clone().run(Box::pin(work)).in_current_span();
         tokio::spawn(async move { run.await.unwrap_or_else(|error| tracing::debug!("{error}")) })
     }
 }

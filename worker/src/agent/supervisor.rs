@@ -24,6 +24,7 @@ use bonfire_domain::session::checkpoint_queue::QueueRetention;
 use bonfire_domain::{AttemptId, Digest, Slot};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 
 use self::attempt::{ActiveAttempt, checkpoint_input, event_input, limits};
 use self::health::{Diagnosis, allow_start};
@@ -66,6 +67,18 @@ pub(super) enum TaskResult {
     },
     /// The health check of the machine after this attempt's failure has finished.
     Diagnosed { slot: Slot, id: AttemptId },
+}
+
+impl TaskResult {
+    pub(super) fn attempt(&self) -> AttemptId {
+        match self {
+            TaskResult::Loaded { id, .. }
+            | TaskResult::Uploaded { id, .. }
+            | TaskResult::UploadedAgain { id, .. }
+            | TaskResult::OutputsStored { id, .. }
+            | TaskResult::Diagnosed { id, .. } => *id,
+        }
+    }
 }
 
 /// The supervisors of all slots of this worker.
@@ -197,7 +210,8 @@ impl SlotSupervisors {
         let reports = self.reports.clone();
         let devices = attempt.devices.clone();
 
-        let task = tokio::spawn(async move {
+        tracing::debug!("an attempt loads its files");
+        let task = async move {
             let load = async {
                 // The container engine is checked first, because the image may be a large download.
                 let engine = if spec.has_image() {
@@ -228,9 +242,9 @@ impl SlotSupervisors {
             let result = load.await;
             // Fails only if the agent has ended.
             let _ = results.send(TaskResult::Loaded { slot, id, result }).await;
-        });
+        };
 
-        attempt.loading = Some(AbortOnDropHandle::new(task));
+        attempt.loading = Some(AbortOnDropHandle::new(tokio::spawn(task.in_current_span())));
         vec![]
     }
 
@@ -360,6 +374,7 @@ impl SlotSupervisors {
 
                 match result {
                     Ok(loaded) => {
+                        tracing::debug!("an attempt has loaded its files");
                         attempt.blob_server = loaded.blob_server;
                         // From now on, the attempt's folder may have outputs, so it must not be
                         // deleted as a temporary folder.

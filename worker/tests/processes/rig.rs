@@ -247,6 +247,7 @@ pub fn start_order(number: u32, yaml: &str, until: u64, from: Option<Checkpoint>
         first_epoch: bonfire_domain::messages::order::FirstEpoch::One,
         changed_parameters: Vec::new(),
         lacks_value: false,
+        user: None,
         until_step: None,
         scattered: Vec::new(),
         id: id(number),

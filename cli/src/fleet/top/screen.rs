@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bonfire_client::text;
+use bonfire_domain::view::alerts::AlertDocument;
 use bonfire_domain::view::{GpuCell, GpuState, JobOnMachine, MachineDocument, QueueDocument};
 
 use super::Fleet;
@@ -12,6 +13,8 @@ use crate::output::table::{self, Column, Left, Right};
 /// From this width on, the tables have all their columns.
 const WIDE: u16 = 130;
 const NAME_CHARS_MAX: usize = 20;
+/// Alerts take at most one line in so many, to leave room for the machines.
+const LINES_PER_ALERT: usize = 6;
 
 struct GpuRow<'a> {
     machine: &'a str,
@@ -29,6 +32,7 @@ pub(super) fn lines(fleet: &Fleet, width: u16, height: usize) -> Vec<String> {
         }));
     }
     let mut parts = vec![summary(fleet, &gpus)];
+    parts.extend((!fleet.attention.is_empty()).then(|| attention(&fleet.attention, height)));
     if gpus.len() > height {
         parts.push(map(&fleet.machines, width));
         gpus.retain(|row| row.gpu.state == GpuState::Idle);
@@ -50,6 +54,19 @@ pub(super) fn lines(fleet: &Fleet, width: u16, height: usize) -> Vec<String> {
         .lines()
         .map(|line| text::cut(line, width.into()))
         .collect()
+}
+
+fn attention(alerts: &[AlertDocument], height: usize) -> String {
+    let shown = alerts.len().min(height / LINES_PER_ALERT);
+    let mut lines = String::new();
+    for alert in &alerts[..shown] {
+        let first_line = alert.text.lines().next().unwrap_or_default();
+        lines += &format!("attention: {}\n", text::visible(first_line));
+    }
+    if shown < alerts.len() {
+        lines += &format!("attention: {} more; g lists all\n", alerts.len() - shown);
+    }
+    lines
 }
 
 fn mark(state: GpuState) -> char {

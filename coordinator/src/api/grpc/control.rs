@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bonfire_proto::pb;
 use bonfire_proto::pb::control_server::Control;
-use bonfire_proto::wire::{Action, Document};
+use bonfire_proto::wire::{Action, Document, Submit};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,6 +16,7 @@ use super::attach::{Attachments, Outgoing};
 use crate::access::caller::{CALLER, current};
 use crate::api::context::Context;
 use crate::api::documents::{self, DocumentError, StreamedDocument};
+use crate::api::http::submit::submit_written;
 use crate::api::{asks, changes, commands, cordons};
 
 /// Minimum time between two versions of a watched document.
@@ -84,9 +85,21 @@ impl Control for ControlService {
         &self,
         request: Request<pb::SubmitRequest>,
     ) -> Result<Response<pb::SubmitReply>, Status> {
-        let request = request.into_inner().try_into()?;
-        let name = commands::submit(&self.context, request).await?;
-        Ok(Response::new(pb::SubmitReply { name }))
+        let request: Submit = request.into_inner().try_into()?;
+        let reply = if commands::is_completed(&request.spec) {
+            pb::SubmitReply {
+                name: commands::submit(&self.context, request).await?,
+                ..pb::SubmitReply::default()
+            }
+        } else {
+            let submitted = submit_written(&self.context, request).await?;
+            pb::SubmitReply {
+                name: submitted.sweep,
+                warnings: submitted.notices.warnings,
+                notes: submitted.notices.notes,
+            }
+        };
+        Ok(Response::new(reply))
     }
 
     async fn control_sweep(

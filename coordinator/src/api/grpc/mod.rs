@@ -64,15 +64,19 @@ pub(crate) async fn routes(context: &Context) -> (Routes, Readiness) {
     };
     readiness.report(true).await;
 
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(pb::DESCRIPTORS)
-        .build_v1()
-        .expect("the build has encoded the descriptors");
+    // Some clients, such as Python's, only know the older version of reflection.
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(pb::DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let has_descriptors = "the build has encoded the descriptors";
 
     let routes = Routes::new(control)
         .add_service(worker)
         .add_service(health_service)
-        .add_service(reflection);
+        .add_service(reflection().build_v1().expect(has_descriptors))
+        .add_service(reflection().build_v1alpha().expect(has_descriptors));
     (routes, readiness)
 }
 

@@ -27,6 +27,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Request, Response, Status, Streaming};
+use tracing::Instrument;
 
 use self::events::EventChecks;
 use super::attach::{Attachments, Outgoing};
@@ -109,6 +110,9 @@ impl Worker for WorkerService {
         let (orders, queue) = mpsc::channel(self.context.limits.orders_max + 2);
         let replaced = CancellationToken::new();
 
+        let span =
+            tracing::error_span!(parent: None, "connection", worker = info.name, user = caller());
+        tracing::debug!(parent: &span, version = info.version, "a worker has connected");
         let session = Session {
             context: self.context.clone(),
             worker: info.worker,
@@ -145,7 +149,7 @@ impl Worker for WorkerService {
             })
             .await?;
 
-        tokio::spawn(session.receive(inbound));
+        tokio::spawn(session.receive(inbound).instrument(span));
         let stop = Box::pin(self.context.stop.clone().cancelled_owned());
         Ok(Response::new(OrderStream {
             queue,
@@ -314,7 +318,7 @@ impl Session {
                 Ok(Some(message)) => message,
                 Ok(None) => break,
                 Err(status) => {
-                    tracing::debug!(worker = %self.worker, code = ?status.code(), "a control stream was lost");
+                    tracing::debug!(code = ?status.code(), "a control stream was lost");
                     break;
                 }
             };
@@ -329,15 +333,16 @@ impl Session {
                 Ok(FromWorker::Stacks(reply)) => self.context.stack_requests.answer(worker, reply),
                 Ok(FromWorker::Goodbye) => break,
                 Ok(FromWorker::Hello { .. }) => {
-                    tracing::warn!(worker = %self.worker, "ignoring a second hello on a control stream")
+                    tracing::warn!("ignoring a second hello on a control stream")
                 }
                 Err(error) => {
-                    tracing::warn!(worker = %self.worker, %error, "closing a control stream because of an invalid message");
+                    tracing::warn!(%error, "closing a control stream because of an invalid message");
                     break;
                 }
             }
         }
 
+        tracing::info!("the connection of a worker has ended");
         let closed = self.input(leader::Input::Disconnected { worker });
         // Sending fails only while the coordinator shuts down.
         let _ = self.context.app.send(closed).await;
@@ -356,7 +361,7 @@ impl Session {
     /// acknowledged.
     fn forward(&self, message: leader::Input) {
         if let Err(error) = self.context.app.try_send(self.input(message)) {
-            tracing::debug!(worker = %self.worker, %error, "a message of a worker was dropped");
+            tracing::debug!(%error, "a message of a worker was dropped");
         }
     }
 }

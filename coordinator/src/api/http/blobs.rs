@@ -68,7 +68,7 @@ impl FromRef<Context> for BlobState {
             app: Some(context.app.clone()),
             limits: context.limits.clone(),
             metrics: context.metrics.clone(),
-            is_full: context.is_full.clone(),
+            is_full: context.health.is_full.clone(),
             replicator: context.replicator.clone(),
         }
     }

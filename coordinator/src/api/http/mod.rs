@@ -21,7 +21,7 @@ pub(crate) mod serving;
 mod sources;
 mod steps;
 mod stored_blobs;
-mod submit;
+pub(super) mod submit;
 mod tell_body;
 
 use axum::body::Body;

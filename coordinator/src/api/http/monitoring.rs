@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 
 use super::HttpError;
 use crate::api::context::Context;
-use crate::controllers::notifications;
 use crate::controllers::retraining::StoredDeployment;
+use crate::controllers::webhooks::Webhook;
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
@@ -188,7 +188,7 @@ async fn check_thresholds(context: &Context, model: String, time: i64) -> Result
             let event = body["event"].as_str().unwrap_or_default();
             if record_alert(context, &deployment, event, time).await? {
                 tracing::warn!(%body, "the data or the accuracy of a model has changed too much");
-                send(&deployment, body);
+                send(context, &deployment, body);
             }
         }
 
@@ -242,7 +242,7 @@ async fn record_alert(
 }
 
 /// Sends an alert to the URL in the deployment's file, if the file has a URL.
-fn send(deployment: &Deployment, body: Value) {
+fn send(context: &Context, deployment: &Deployment, body: Value) {
     let Some(target) = deployment.spec.notify() else {
         return;
     };
@@ -251,10 +251,10 @@ fn send(deployment: &Deployment, body: Value) {
         secret: target.secret.clone(),
         on: Vec::new(),
     };
-    if !notify.is_off()
-        && let Some(http) = notifications::client()
-    {
-        tokio::spawn(notifications::send(http, notify, body));
+    if !notify.is_off() {
+        let of = format!("the deployment {}", deployment.name);
+        let webhooks = context.alerts.webhooks.clone();
+        tokio::spawn(async move { webhooks.send(&Webhook { notify, of }, body).await });
     }
 }
 

@@ -1,5 +1,5 @@
 //! `POST /v1/sweeps`: submits a spec as a user has written it. The body is the spec, or a tar
-//! archive with the spec and the files of its program.
+//! archive with the spec and the files of its program. gRPC's `Submit` takes such a spec, too.
 
 mod archive;
 mod raw_spec;
@@ -46,6 +46,14 @@ pub(super) struct Options {
     request: Option<String>,
 }
 
+/// The fields of [`Submit`] that only a gRPC call has.
+#[derive(Default)]
+struct CallOptions {
+    dataset: Option<Digest>,
+    fixed_name: bool,
+    origin: Origin,
+}
+
 /// A spec that has passed the checks that need no fleet state, and the files sent with it.
 struct Submission {
     text: Vec<u8>,
@@ -61,6 +69,15 @@ struct Submission {
 enum SubmitError {
     Command(CommandError),
     Request(StatusCode, String),
+}
+
+impl SubmitError {
+    fn for_call(self) -> CommandError {
+        match self {
+            SubmitError::Command(error) => error,
+            SubmitError::Request(_, text) => CommandError::InvalidRequest(text),
+        }
+    }
 }
 
 impl<E: Into<CommandError>> From<E> for SubmitError {
@@ -88,8 +105,6 @@ pub(super) async fn post(
     }
 }
 
-/// Creates the sweep, or finds it if the request is a repeat. Nothing is stored before the spec is
-/// admitted.
 async fn submit(
     context: &Context,
     options: Options,
@@ -103,8 +118,45 @@ async fn submit(
         ));
     }
 
-    let mut submission = receive(context, options.spec, body).await?;
+    let submission = receive(context, options.spec, body).await?;
     let request_id = request_id(options.request.as_deref(), &submission.spec)?;
+    create(context, submission, request_id, CallOptions::default()).await
+}
+
+/// Submits the spec of a gRPC call, as a user has written it.
+pub(crate) async fn submit_written(
+    context: &Context,
+    call: Submit,
+) -> Result<Submitted, CommandError> {
+    let text = call.spec.into_bytes();
+    let parsed = spawn_blocking(move || parse(text, None)).await;
+    let mut submission = parsed
+        .map_err(|_| AppError::Stopping)?
+        .map_err(SubmitError::for_call)?;
+    if !call.name.is_empty() {
+        submission.spec.name = call.name;
+    }
+
+    let key = (call.request_id != 0).then(|| call.request_id.to_string());
+    let request_id = request_id(key.as_deref(), &submission.spec)?;
+    let options = CallOptions {
+        dataset: call.dataset,
+        fixed_name: call.fixed_name,
+        origin: call.origin,
+    };
+    let created = create(context, submission, request_id, options).await;
+    let (_, submitted) = created.map_err(SubmitError::for_call)?;
+    Ok(submitted)
+}
+
+/// Creates the sweep, or finds it if the request is a repeat. Nothing is stored before the spec is
+/// admitted.
+async fn create(
+    context: &Context,
+    mut submission: Submission,
+    request_id: u64,
+    options: CallOptions,
+) -> Result<(StatusCode, Submitted), SubmitError> {
     if let Some(sweep) = commands::requested_sweep(context, request_id).await? {
         let notices = Notices::default();
         return Ok((StatusCode::OK, Submitted { sweep, notices }));
@@ -112,6 +164,12 @@ async fn submit(
 
     let (Admitted { spec, mut notices }, dataset) =
         admit_submission(context, &mut submission).await?;
+    if options.dataset.is_some() && options.dataset != dataset {
+        return Err(invalid(
+            "dataset is not the version that the spec names: leave it out, and write NAME@VERSION in data.dataset",
+        ));
+    }
+
     notices.warnings.extend(submission.notices.warnings);
     notices.notes.splice(..0, submission.notices.notes);
     let submit = Submit {
@@ -119,8 +177,8 @@ async fn submit(
         name: spec.name.clone(),
         spec: spec.canonical(),
         dataset,
-        fixed_name: false,
-        origin: Origin::default(),
+        fixed_name: options.fixed_name,
+        origin: options.origin,
     };
 
     let mut blobs = Vec::new();

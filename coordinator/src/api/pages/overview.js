@@ -125,10 +125,9 @@ function holdText({ device, by, sweep, until, reason }) {
   return [scope, reason].filter(Boolean).join(": ");
 }
 
-function workerProblems({ worker: subject, state, reason, set_aside: holds }) {
-  const isOwn = ["lost", "unreachable", "disk-full"].includes(state);
-  const unplanned = holds.filter((hold) => !["draining", "closed", "checking"].includes(hold.state));
-  return [isOwn && { state, subject, text: reason }, ...unplanned.map((hold) => ({ state: hold.state, subject, text: holdText(hold) }))];
+/** An entry of the coordinator's list of what needs a person. */
+function alertProblem({ state, worker, sweep, reason, text }) {
+  return !worker && sweep ? { state, subject: sweepLink(sweep), text: reason } : { state, subject: text };
 }
 
 function workerReasons({ reason, set_aside: holds }) {
@@ -155,7 +154,7 @@ function problems({ sweeps, fleet, failedRuns, deployments }, drifts) {
   const older = failedRuns.total - failedRuns.runs.length;
   return [
     ...fleet.notices.map((text) => ({ state: "waiting", subject: "Fleet", text })),
-    ...allWorkers(fleet).flatMap(workerProblems),
+    ...fleet.attention.map(alertProblem),
     ...deployments.flatMap(ofDeployment),
     ...sweeps.filter(isRecent).flatMap(ofSweep),
     ...failedRuns.runs.map((run) => ({ state: "failed", subject: link(run.href, run.name), text: when(run.ended ?? run.started) })),

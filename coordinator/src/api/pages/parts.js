@@ -43,8 +43,11 @@ export const problem = (text) => text && h("p", { class: "problem", role: "alert
 const TONES = {
   busy: ["running"],
   good: ["completed", "finished", "ready", "stable", "promoted", "serving"],
-  warn: ["paused", "draining", "closed", "checking", "occupied", "avoided", "away", "waiting", "shifting", "full", "busy"],
-  bad: ["failed", "lost", "unreachable", "quarantined", "unhealthy", "no-driver", "no-engine", "disk-full", "diverged", "changed", "rolled back"],
+  warn: ["paused", "draining", "closed", "checking", "occupied", "avoided", "away", "waiting", "shifting", "full", "busy", "awaits-owner"],
+  bad: [
+    "failed", "lost", "unreachable", "quarantined", "unhealthy", "no-driver", "no-engine", "disk-full", "diverged", "changed", "rolled back",
+    "stranded", "blocked", "webhook-failing",
+  ],
 };
 
 /** A state, as a word in a colour. */

@@ -12,6 +12,7 @@ use crate::app::waiting_clients::AskKey;
 impl MainLoop {
     pub(super) fn start_actions(&mut self, actions: Vec<Action>) {
         for action in actions {
+            self.event_logger.log_action(&action);
             match action {
                 Action::Propose { tag, commands } => {
                     debug_assert_eq!(tag & CLIENT_TAG, 0, "the leader uses tags without this bit");

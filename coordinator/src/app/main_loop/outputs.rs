@@ -38,6 +38,11 @@ impl MainLoop {
             }
         }
 
+        if let Some(leader) = &self.leader {
+            let cluster = self.host.machine().cluster();
+            self.event_logger.finish_batch(cluster, leader);
+        }
+
         let time = Time {
             wall: self.clock.wall(), // these entries may have shifted the clock
             ..time
@@ -90,8 +95,8 @@ impl MainLoop {
         let cluster = self.host.machine().cluster();
         // Only the leader logs events. After a restart, old entries are applied again before this
         // coordinator leads, so their events are not logged twice.
-        if self.leader.is_some() {
-            self.event_logger.log(cluster, effect);
+        if let Some(leader) = &self.leader {
+            self.event_logger.log(cluster, leader, effect);
         }
 
         match effect {

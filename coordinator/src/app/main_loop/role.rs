@@ -9,7 +9,7 @@ use bonfire_domain::leader::{Leader, Time};
 use bonfire_domain::messages::command::{self, Command};
 use bonfire_domain::{Cluster, WallMs};
 
-use super::{CLIENT_TAG, MainLoop};
+use super::{CLIENT_TAG, EventLogger, MainLoop};
 use crate::observe::health::Component;
 
 /// The tag of the proposal [`Command::ShiftTimes`]. No client gets this tag, because clients' tags
@@ -42,6 +42,7 @@ impl MainLoop {
 
                 self.suggesters.clear();
                 let (leader, actions) = Leader::new(time, self.leader_config, cluster);
+                self.event_logger = EventLogger::take_over(cluster, &leader);
                 self.leader = Some(leader);
                 // `workers_gone` says that the previous leader's workers have exited. That is only
                 // known for the first leadership after this coordinator's start.

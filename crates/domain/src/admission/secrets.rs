@@ -1,8 +1,10 @@
 //! Warns about variables in `env` that look like secrets, because the values in `env` are stored
-//! with the sweep.
+//! with the sweep. Also keeps the values of such variables out of log records.
+
+use std::collections::BTreeMap;
 
 use crate::model::password;
-use crate::spec::Program;
+use crate::spec::{Program, Spec};
 
 /// Words that mark a variable as a secret when they end its name.
 const SECRET_SUFFIXES: &str = "APIKEY AUTH CREDENTIALS CREDS DSN KEY NKEY PASS PAT PW PWD TOKEN";
@@ -17,6 +19,8 @@ const SECRET_SUBSTRINGS: &str =
 const VALUE_MARKERS: [&str; 3] = ["Bearer ", "&sig=", "-Signature="];
 /// Name endings which show that a variable only says where a secret is.
 const REFERENCE_SUFFIXES: &str = "DIR FILE ID NAME PATH";
+/// Shorter values are not hidden, because ordinary words and numbers might match.
+const HIDDEN_BYTES_MIN: usize = 6;
 
 /// Returns a warning for each variable that looks like a secret. If the spec lists a variable
 /// without a value, because the value comes from the user's shell, only the name is judged.
@@ -37,6 +41,40 @@ pub fn secret_warnings(program: &Program, is_file: fn(&str) -> bool) -> Vec<Stri
         )
     };
     secrets.map(warning).collect()
+}
+
+/// The values of the variables whose names look like those of secrets, line by line and longest
+/// first. For `is_file`, see [`secret_warnings`].
+pub fn secret_values(
+    variables: &BTreeMap<String, String>,
+    is_file: fn(&str) -> bool,
+) -> Vec<String> {
+    let mut values: Vec<String> = variables
+        .iter()
+        .filter(|(name, value)| is_name_of_secret(&name.to_ascii_uppercase()) && !is_file(value))
+        .flat_map(|(_, value)| value.lines())
+        .map(|line| line.trim().to_owned())
+        .filter(|line| line.len() >= HIDDEN_BYTES_MIN)
+        .collect();
+    values.sort_by_key(|value| std::cmp::Reverse(value.len()));
+    values
+}
+
+pub fn hide_values(text: &mut String, values: &[String]) {
+    for value in values {
+        if text.contains(value) {
+            *text = text.replace(value, "***");
+        }
+    }
+}
+
+/// Hides the secrets that a user has written into `env`, in a text that may quote the program.
+pub fn hide_secrets_of(spec: &Spec, text: &str) -> String {
+    let mut text = text.to_owned();
+    if let Some(program) = &spec.program {
+        hide_values(&mut text, &secret_values(&program.env, |_| false));
+    }
+    text
 }
 
 /// - `value`: `None` if the variable is not set.

@@ -1,5 +1,6 @@
 //! The workers of the fleet, and the attempts on their slots.
 
+mod alerts;
 pub(super) mod cordons;
 pub(super) mod gpu_days;
 pub(super) mod gpu_use;

@@ -111,7 +111,19 @@ impl Cluster {
                 info,
                 first_unacknowledged,
                 at,
-            } => Ok(self.fleet.join(info, first_unacknowledged, at)),
+            } => {
+                self.forget_losses_of(&info);
+                Ok(self.fleet.join(info, first_unacknowledged, at))
+            }
+            Command::RecordLoss { worker, reason, at } => self.record_loss(worker, reason, at),
+            Command::ForgetLoss { worker } => {
+                self.forget_loss(worker);
+                Ok(vec![])
+            }
+            Command::RecordAlert { id, alert } => {
+                self.record_alert(id, alert);
+                Ok(vec![])
+            }
             Command::Lose { worker, at } => self.lose(worker, LostCause::WorkerGone, at),
             Command::EndJob { worker, at } => self.lose(worker, LostCause::JobEnded, at),
             Command::LoseMembers {

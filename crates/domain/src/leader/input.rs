@@ -61,6 +61,8 @@ pub enum Input {
     /// An operator tells the leader to stop waiting for a worker. This only affects a silent
     /// worker.
     StopWaitingForWorker { worker: WorkerId },
+    /// An operator has removed a worker that is not in the fleet.
+    WorkerRemoved { worker: WorkerId },
     /// A log entry was applied to the cluster. `tag` is set if this leader proposed the entry.
     Applied {
         tag: Option<u64>,

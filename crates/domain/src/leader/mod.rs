@@ -26,6 +26,7 @@ mod replicas;
 pub mod retraining;
 mod scheduler;
 mod stalls;
+mod stop_reasons;
 pub mod suggester;
 mod sweep_end;
 mod uploads;
@@ -35,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub use documents::{HoldDocument, LoadingDocument, RUNNING_MAX};
 pub use health::holds::holds;
 pub use health::liveness::Contact;
-pub use health::lost_workers::{Loss, LostWorker};
+pub use health::lost_workers::Loss;
 pub use input::{Action, Answer, Input, Time};
 pub use replicas::Review;
 
@@ -157,7 +158,7 @@ pub struct Leader {
     /// For each lost worker, the in-place sweeps of which the worker may still be running a trial.
     unconfirmed: BTreeMap<WorkerId, BTreeSet<SweepId>>,
     /// Workers that were lost recently, oldest first.
-    lost: VecDeque<LostWorker>,
+    lost: VecDeque<health::lost_workers::RecentLoss>,
     /// Workers that were lost or have left, oldest first.
     absent: VecDeque<health::lost_workers::AbsentWorker>,
     /// The attempts that lost workers may still run.
@@ -325,6 +326,10 @@ impl Leader {
             } => orders::upload_again(cluster, worker, sequence, id, chunks)
                 .into_iter()
                 .collect(),
+            Input::WorkerRemoved { worker } => {
+                self.forget_worker(worker);
+                vec![]
+            }
             Input::StopWaitingForWorker { worker } => {
                 self.give_up(worker);
                 vec![]

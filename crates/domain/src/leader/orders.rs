@@ -81,6 +81,7 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
         first_epoch: sweep.first_epoch(trial),
         changed_parameters: sweep.changed_parameters(trial),
         lacks_value: trial.observations.is_empty() && trial.parent.is_none(),
+        user: sweep.owner().map(str::to_owned),
     };
 
     Some(Action::Order {

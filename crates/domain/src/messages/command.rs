@@ -430,6 +430,21 @@ pub enum Command {
         values: Vec<u8>,
         at: WallMs,
     },
+    /// Logged before the `Lose` of a worker whose machine may be dead. The worker stays listed
+    /// until it joins again, or until `ForgetLoss`.
+    RecordLoss {
+        worker: WorkerId,
+        reason: String,
+        at: WallMs,
+    },
+    /// Another process has taken the place of a lost worker, or an operator has removed the worker.
+    ForgetLoss { worker: WorkerId },
+    /// Records that a webhook knows an alert, so that no later leader sends the alert again.
+    RecordAlert {
+        id: crate::model::alert::SentAlertId,
+        /// The alert's document as JSON. `None` removes the record.
+        alert: Option<String>,
+    },
 }
 
 /// How a new sweep of a step relates to the step's file, and to earlier sweeps.

@@ -57,6 +57,8 @@ pub struct StartOrder {
     pub lacks_value: bool,
     /// The step after which the trial's next stage begins. A built-in model ends the attempt there.
     pub until_step: Option<u64>,
+    /// The owner of the sweep, only for logs.
+    pub user: Option<String>,
 }
 
 /// The number that a program gives its first epoch in its output or its TensorBoard event files.

@@ -53,7 +53,7 @@ pub struct CheckpointManifest {
     pub threads: Option<u32>,
     /// The training behind the weights of a program. `None` for a built-in model, and in old
     /// manifests.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trained: Option<TrainingCount>,
     /// Metrics of the evaluation at this step.
     pub metrics: Vec<(String, f64)>,

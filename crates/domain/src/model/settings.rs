@@ -48,7 +48,8 @@ const MARKER_OF_0_4: &str = "parameter_file";
 pub const CONTINUATION: &str = "model.from, an imported checkpoint or the stages of a trial";
 const KEEP_EVERY: &str = "checkpoint.keep.every";
 const NO_RESUME: &str = "checkpoint.resume: false";
-/// No spec uses this name. Coordinators that list it know `Command::ReinstateAttempt`.
+/// No spec uses this name. Coordinators that list it know `Command::ReinstateAttempt`, and the
+/// commands for lost workers and alerts.
 pub const REINSTATED_ATTEMPTS: &str = "reinstated attempts";
 const STEPS: &str = "after and inputs";
 const RUST_PROGRAMS: &str = "build, train.virtual_shards or checkpoint.every of a command";
@@ -221,6 +222,11 @@ const KNOWN: &[Setting] = &[
         name: NO_RESUME,
         since: Release::V0_6,
         is_used: Spec::never_resumes,
+    },
+    Setting {
+        name: "notify.on: attention",
+        since: Release::V0_6,
+        is_used: |spec| spec.tracking.notify.tells("attention"),
     },
 ];
 

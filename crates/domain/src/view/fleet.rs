@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::alerts::AlertDocument;
 use super::holds::unsaved;
 use super::{HoldDocument, PoolDocument, UnsavedDocument, time_text};
 use crate::cluster::{Cluster, WorkerState};
 use crate::id::WorkerId;
-use crate::leader::{Leader, LostWorker, holds};
+use crate::leader::{Leader, holds};
 use crate::messages::order::GpuLoad;
+use crate::model::alert::LostWorker;
 use crate::model::capability::Capabilities;
 use crate::model::hold::{Cordon, Hold, HoldKind};
 use crate::model::worker::WorkerInfo;
@@ -63,7 +65,7 @@ pub struct FleetDocument {
     /// The MLflow server to which the leader sends sweeps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mlflow: Option<String>,
-    /// Workers that were lost recently, and have not come back.
+    /// Workers that were lost, and have not come back.
     #[serde(default)]
     pub lost: Vec<WorkerDocument>,
     /// Workers that were lost or have left. A sweep that only these workers can run waits for
@@ -82,6 +84,9 @@ pub struct FleetDocument {
     /// The [newer settings](crate::model::settings) that the leader knows.
     #[serde(default)]
     pub settings: Vec<String>,
+    /// What needs a person.
+    #[serde(default)]
+    pub attention: Vec<AlertDocument>,
 }
 
 /// The documents of all workers. Only the leader knows which workers are connected, and how busy
@@ -162,12 +167,12 @@ fn worker_document(
     }
 }
 
-/// The workers that were lost recently, oldest first.
+/// The workers that were lost, and have not come back.
 pub fn lost_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocument> {
     let row = |lost: &LostWorker| WorkerDocument {
         lost: Some(time_text(lost.at)),
         set_aside: cordons_of(cluster, lost.info.worker),
-        ..without_attempts(&lost.info, "lost", Some(lost.loss.to_string()))
+        ..without_attempts(&lost.info, "lost", Some(lost.reason.clone()))
     };
     leader.lost_workers(cluster).map(row).collect()
 }

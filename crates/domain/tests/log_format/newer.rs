@@ -287,6 +287,30 @@ pub fn examples() -> Vec<(&'static str, Command)> {
                 warnings: vec![("topic".to_owned(), "text".to_owned())],
             },
         ),
+        (
+            "record-loss",
+            Command::RecordLoss {
+                worker: bonfire_domain::WorkerId(7),
+                reason: "silent".to_owned(),
+                at,
+            },
+        ),
+        (
+            "forget-loss",
+            Command::ForgetLoss {
+                worker: bonfire_domain::WorkerId(7),
+            },
+        ),
+        (
+            "record-alert",
+            Command::RecordAlert {
+                id: bonfire_domain::model::alert::SentAlertId {
+                    receiver: "fleet-ab".to_owned(),
+                    key: "lost m|||".to_owned(),
+                },
+                alert: Some("{}".to_owned()),
+            },
+        ),
     ]
 }
 

@@ -3,13 +3,15 @@
 use bonfire_domain::leader::Input;
 use bonfire_domain::messages::command::Command;
 use bonfire_domain::messages::order::{Unreachable, WorkerEvent, WorkerStatus};
+use bonfire_domain::model::allocation::JOB_LABEL;
 use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::model::worker::WorkerInfo;
 use bonfire_domain::placement::PROGRAMS;
-use bonfire_domain::{AttemptId, SweepId, WorkerId, spec, view};
+use bonfire_domain::{AttemptId, Leader, LeaderConfig, SweepId, WorkerId, spec, view};
 
 use super::gpus;
 use super::programs::{join, program};
-use super::story::Story;
+use super::story::{Story, worker_info};
 use super::{SOBOL, noop};
 
 const FULL: &str = "the disk of worker w1 is full or read-only (/data: no space): free some space there or repair it, then it continues by itself";
@@ -181,7 +183,7 @@ fn a_trial_names_the_address_that_its_worker_cannot_reach() {
 }
 
 #[test]
-fn lost_workers_are_listed_for_an_hour_unless_they_come_back_or_have_left_as_planned() {
+fn lost_workers_stay_listed_unless_they_come_back_or_have_left_as_planned() {
     let mut story = Story::new();
     (1..=4).for_each(|number| story.join(number, 1));
     let lost = |story: &Story| {
@@ -210,7 +212,56 @@ fn lost_workers_are_listed_for_an_hour_unless_they_come_back_or_have_left_as_pla
     ];
     assert_eq!(lost(&story), expected);
     story.pass(3_005_000);
-    assert!(lost(&story)[0].starts_with("w2"), "{:?}", lost(&story));
+    story.leader = Leader::new(story.time(), LeaderConfig::default(), &story.cluster).0;
+    assert_eq!(lost(&story)[..2], expected);
+}
+
+#[test]
+fn a_dead_machine_is_an_alert_until_a_worker_takes_its_place() {
+    let named = |number, name: &str| WorkerInfo {
+        name: name.to_owned(),
+        ..worker_info(number, 1)
+    };
+    // The names of the dead and the new worker, the earlier worker of the new worker's data
+    // directory, and whether the alert ends.
+    for (dead, new, replaced, is_back) in [
+        ("node", "node", None, true),
+        ("node", "other", None, false),
+        ("node", "other", Some(1), true),
+        ("host-0001", "host-0002", None, true),
+        ("host-0001", "host-0002", Some(9), false),
+    ] {
+        for is_new_leader in [false, true] {
+            let mut story = Story::new();
+            story.join_as(named(1, dead), None);
+            story.lead(Input::Disconnected {
+                worker: WorkerId(1),
+            });
+            story.pass(6_000);
+            assert_eq!(view::alerts::alerts(&story.cluster, &story.leader).len(), 1);
+
+            if is_new_leader {
+                story.leader = Leader::new(story.time(), LeaderConfig::default(), &story.cluster).0;
+            }
+            story.join_as(named(2, new), replaced);
+            let alerts = view::alerts::alerts(&story.cluster, &story.leader);
+            assert_eq!(alerts.is_empty(), is_back, "{dead} {new} {replaced:?}");
+        }
+    }
+}
+
+#[test]
+fn a_lost_worker_of_a_pool_is_listed_for_an_hour_and_is_no_alert() {
+    let mut story = Story::new();
+    let mut info = worker_info(1, 1);
+    info.labels
+        .insert(JOB_LABEL.to_owned(), "pool/1".to_owned());
+    story.join_as(info, None);
+    story.pass(700_000);
+    assert_eq!(view::lost_workers(&story.cluster, &story.leader).len(), 1);
+    assert_eq!(view::alerts::alerts(&story.cluster, &story.leader), []);
+    story.pass(3_600_000);
+    assert_eq!(view::lost_workers(&story.cluster, &story.leader), []);
 }
 
 #[test]

@@ -15,7 +15,7 @@ impl super::Notify {
     /// Whether there is a notification for this event.
     pub fn tells(&self, event: &str) -> bool {
         if self.on.is_empty() {
-            event != "best"
+            matches!(event, "ended" | "failed")
         } else {
             self.on.iter().any(|on| on == event)
         }

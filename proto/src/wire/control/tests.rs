@@ -84,7 +84,13 @@ fn requests_round_trip() {
         step: 3,
     });
 
-    for admit in [Admit::Open, Admit::Close, Admit::Drain, Admit::Quarantine] {
+    for admit in [
+        Admit::Open,
+        Admit::Close,
+        Admit::Drain,
+        Admit::Quarantine,
+        Admit::Remove,
+    ] {
         check_round_trip::<SetAdmission, pb::AdmitRequest>(SetAdmission {
             worker: "host".into(),
             gpu: (admit == Admit::Close).then(|| "1".into()),
@@ -105,7 +111,7 @@ fn empty_and_oversized_requests_are_rejected() {
         Submit::try_from(submit(String::new(), String::new()))
             .unwrap_err()
             .field,
-        "name"
+        "spec_json"
     );
     let large = "x".repeat(SPEC_BYTES_MAX + 1);
     assert_eq!(

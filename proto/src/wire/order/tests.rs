@@ -68,6 +68,7 @@ fn orders_round_trip() {
         first_epoch: FirstEpoch::Unknown,
         changed_parameters: vec!["a".into()],
         lacks_value: true,
+        user: Some("ann".to_owned()),
         until_step: Some(40),
         from: None,
         dataset: Some(Digest([3; 32])),

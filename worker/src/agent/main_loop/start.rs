@@ -11,8 +11,9 @@ use bonfire_runtime::machine::address::AddressFinder;
 use bonfire_runtime::machine::clock::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
+use tracing::{Instrument, Span};
 
-use super::{Agent, Inputs};
+use super::{Agent, AttemptLogger, Inputs};
 use crate::agent::blobs::fetcher::BlobFetcher;
 use crate::agent::blobs::watch::watch_disk;
 use crate::agent::error::WorkerError;
@@ -52,7 +53,7 @@ impl Agent {
         let seed = worker.0;
         let slots: Arc<[SlotInfo]> = info.slots.clone().into();
         let slot_count = u16::try_from(slots.len()).unwrap_or(u16::MAX);
-        tracing::info!(worker = %worker, name = info.name, slots = slot_count, numerics = info.numerics, "worker starts");
+        tracing::info!(id = %worker, slots = slot_count, numerics = info.numerics, "worker starts");
 
         let heartbeat_ms = u64::try_from(config.heartbeat.as_millis()).unwrap_or(u64::MAX);
         let session = Session::new(SessionConfig {
@@ -79,13 +80,14 @@ impl Agent {
         let report_task = tokio::spawn(
             reports
                 .clone()
-                .run(link.upstream.clone(), seed.rotate_left(17)),
+                .run(link.upstream.clone(), seed.rotate_left(17))
+                .in_current_span(),
         );
         let (request_sender, loader_requests) = mpsc::channel(QUEUE_MAX);
 
         let (disk_sender, disk_error) = watch::channel(None);
         let data_dir = config.data_dir.clone();
-        tokio::spawn(watch_disk(data_dir, cache.clone(), disk_sender));
+        tokio::spawn(watch_disk(data_dir, cache.clone(), disk_sender).in_current_span());
 
         let fetcher = BlobFetcher::new(cache, link.upstream.clone(), seed.rotate_left(31));
         let cleanup_task = tokio::spawn(fetcher.clone().delete_unused());
@@ -130,6 +132,7 @@ impl Agent {
         let agent = Agent {
             clock,
             session,
+            attempt_logger: AttemptLogger::new(Span::current()),
             lifetime,
             link,
             checkpoint_pins: Vec::new(),
@@ -153,7 +156,9 @@ impl Agent {
             health,
             _report_task: AbortOnDropHandle::new(report_task),
             _cleanup_task: AbortOnDropHandle::new(cleanup_task),
-            _output_task: AbortOnDropHandle::new(tokio::spawn(outputs.poll_forever())),
+            _output_task: AbortOnDropHandle::new(tokio::spawn(
+                outputs.poll_forever().in_current_span(),
+            )),
             is_connected: false,
             was_connected: false,
             must_exit: false,

@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use tracing::Instrument;
 
 use super::{SlotConfig, SlotEvents, SlotOrder, run_slot};
 use crate::launch::Launch;
@@ -56,7 +57,7 @@ impl Spawner {
         let start = |slot| {
             let (sender, orders) = channel(ORDERS_MAX);
             let task = run_slot(slot, config.clone(), self.clone(), orders, events.clone());
-            (sender, tokio::spawn(task))
+            (sender, tokio::spawn(task.in_current_span()))
         };
         (0..count).map(Slot).map(start).unzip()
     }

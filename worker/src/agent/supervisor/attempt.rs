@@ -156,7 +156,7 @@ impl ActiveAttempt {
         match result {
             Ok(checkpoint) => self.uploads.finish(checkpoint),
             Err(error) => {
-                tracing::error!(trial = ?self.id.trial, %error, "cannot upload a checkpoint");
+                tracing::error!(%error, "cannot upload a checkpoint");
                 if let Some(newest) = self.uploads.fail(&error.to_string(), &mut self.end) {
                     let reason = format!("the upload failed: {error}");
                     self.progress.lost_checkpoint = Some(lost_checkpoint(newest.epoch, reason));

@@ -75,6 +75,9 @@ impl SlotSupervisors {
             }
             (ExecutorMessage::NoSpace, id) => {
                 if let Some(attempt) = id.and_then(|id| self.attempt(slot, id)) {
+                    if !attempt.needs_disk() {
+                        tracing::warn!("an attempt waits for disk space");
+                    }
                     attempt.no_space_at = Some(Instant::now());
                 }
                 self.free_disk_space(true);

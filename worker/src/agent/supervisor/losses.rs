@@ -46,14 +46,17 @@ impl SlotSupervisors {
             // Only the first member knows whether there is a checkpoint, so the others assume one.
             if program.has_resumed || has_saved || attempt.id.attempt.member() > 0 {
                 tracing::warn!(
+                    trial = label,
                     "{label} loses its work since its last checkpoint, unless it saves now"
                 );
             } else if program.may_start_over {
                 tracing::warn!(
+                    trial = label,
                     "{label} has no checkpoint, and loses all its work unless it saves now"
                 );
             } else {
                 tracing::warn!(
+                    trial = label,
                     "{label} has no checkpoint, and loses the work that is not in its folder; \
                      it stays paused until its owner runs: bonfire trial resume {label}"
                 );

@@ -1,6 +1,7 @@
 //! Uploads blobs again after the coordinator has deleted them.
 
 use bonfire_domain::{AttemptId, Digest};
+use tracing::Instrument;
 
 use super::{SlotSupervisors, TaskResult};
 use crate::agent::blobs::fetcher::FetchError;
@@ -18,7 +19,7 @@ impl SlotSupervisors {
     ) {
         let loaders: Vec<_> = self.loaders.all().cloned().collect();
         let results = self.results.clone();
-        tokio::spawn(async move {
+        let task = async move {
             // The attempt may have ended, so its account is not known any more. Try the cache of
             // each account.
             let mut result = Ok(());
@@ -36,7 +37,7 @@ impl SlotSupervisors {
             let lost_step = match result {
                 Ok(()) => None,
                 Err(FetchError::Gone { digest, reason }) => {
-                    tracing::error!(trial = ?id.trial, step, blob = digest.short(), reason, "a checkpoint is lost");
+                    tracing::error!(step, blob = digest.short(), reason, "a checkpoint is lost");
                     Some(step)
                 }
                 // The coordinator will repeat the order to upload.
@@ -50,6 +51,7 @@ impl SlotSupervisors {
             let _ = results
                 .send(TaskResult::UploadedAgain { id, lost_step })
                 .await;
-        });
+        };
+        tokio::spawn(task.in_current_span());
     }
 }

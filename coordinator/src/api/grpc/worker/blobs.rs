@@ -54,7 +54,11 @@ pub(super) fn separate_incomplete(
             (WorkerEvent::Prepared { manifest, .. }, _) => manifest.clear(),
             (WorkerEvent::Kept { id, files } | WorkerEvent::KeptLarge { id, files, .. }, _) => {
                 for (name, _) in files.extract_if(.., |(_, blob)| is_missing(&blob.digest)) {
-                    tracing::warn!(trial = ?id.trial, name, "a file of a trial is missing and is not kept");
+                    tracing::warn!(
+                        number = id.trial.number,
+                        file = name,
+                        "a file of a trial is missing and is not kept"
+                    );
                 }
             }
             _ => {}

@@ -120,7 +120,7 @@ async fn check_and_forward(session: Session, (sequence, event): NumberedEvent) -
     let (events, incomplete) = separate_incomplete(vec![(sequence, event)], &missing);
     for checkpoint in incomplete {
         let chunks = checkpoint.missing_chunks;
-        tracing::info!(%worker, chunks = chunks.len(), "blobs of a checkpoint are missing");
+        tracing::info!(chunks = chunks.len(), "blobs of a checkpoint are missing");
         session.forward(leader::Input::BlobsMissing {
             worker,
             sequence,

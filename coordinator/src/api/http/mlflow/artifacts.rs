@@ -162,7 +162,7 @@ async fn store_on_disk(
         Ok(blob) => blob,
         incomplete => return Ok(incomplete),
     };
-    context.is_full.store(false, Ordering::Relaxed);
+    context.health.is_full.store(false, Ordering::Relaxed);
 
     if let Some(replicator) = &context.replicator {
         let path = context.runs.files().path(blob.digest);

@@ -271,6 +271,15 @@ impl Sweep {
         Some(format!("{prefix}trial {number} is {reason}"))
     }
 
+    /// Why in-place trials are paused although no old copy of them runs, so that only the owner can
+    /// end the pause.
+    pub(crate) fn why_awaits_consent(&self) -> Option<String> {
+        let mut paused = self.paused_in_place();
+        let (number, _) = paused.find(|(_, interruption)| interruption.stranded_on.is_empty())?;
+        let reason = self.why_trial_paused_in_place(self.live_trial(*number)?)?;
+        Some(format!("trial {number} is {reason}"))
+    }
+
     pub(crate) fn why_trial_paused_in_place(&self, trial: &Trial) -> Option<String> {
         let interruption = self
             .named

@@ -25,6 +25,10 @@ pub(crate) struct ClusterFields {
     pub held_steps: BTreeMap<SweepId, crate::cluster::pipeline::succession::Hold>,
     /// See [`Command::CheckInputs`](crate::messages::command::Command::CheckInputs).
     pub checks_inputs: bool,
+    /// Oldest first.
+    pub lost_workers: Vec<crate::model::alert::LostWorker>,
+    /// The documents of the alerts, as JSON.
+    pub sent_alerts: BTreeMap<crate::model::alert::SentAlertId, String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

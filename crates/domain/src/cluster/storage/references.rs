@@ -22,6 +22,8 @@ impl Cluster {
                     gpu_days: _,
                     held_steps: _,
                     checks_inputs: _,
+                    lost_workers: _,
+                    sent_alerts: _,
                 },
         } = self;
         let sweeps = self.sweeps().flat_map(sweep_blobs);

@@ -45,6 +45,8 @@ pub struct Contact {
     pub is_replaced: bool,
     /// The earlier worker process whose cordons this worker takes over when it joins.
     pub predecessor: Option<WorkerId>,
+    /// The lost worker that is no longer listed once this worker joins.
+    pub lost_predecessor: Option<WorkerId>,
 }
 
 impl Contact {
@@ -63,6 +65,7 @@ impl Contact {
             is_job: false,
             is_replaced: false,
             predecessor: None,
+            lost_predecessor: None,
             disk_full_since: None,
         }
     }
@@ -117,8 +120,12 @@ impl Leader {
             status: status.clone(),
             is_job: info.labels.contains_key(JOB_LABEL),
             predecessor: self.cordoned_predecessor(cluster, &info, status.replaces),
+            lost_predecessor: self.lost_predecessor(cluster, &info, status.replaces),
             ..Contact::absent(time.now)
         };
+        if let Some(predecessor) = contact.lost_predecessor {
+            self.forget_loss(predecessor);
+        }
         self.contacts.insert(worker, contact);
 
         self.record_return(time, &info, status.replaces);
@@ -126,7 +133,7 @@ impl Leader {
         if let Some(replaced) = status.replaces {
             self.forget_loss(replaced);
             if self.can_be_removed(cluster, replaced) {
-                actions.push(self.remove(time, cluster, replaced));
+                actions.push(self.remove(time, cluster, replaced, None));
             } else if let Some(contact) = self.contacts.get_mut(&replaced) {
                 // Only mark the replaced worker. Its connection may be dead, but it may also be
                 // alive, if the new worker's data directory is a copy of its own.
@@ -310,8 +317,14 @@ impl Leader {
         vec![]
     }
 
-    /// Removes a worker that has not left as planned.
-    pub(super) fn remove(&mut self, time: Time, cluster: &Cluster, worker: WorkerId) -> Action {
+    /// Removes a worker that has not left as planned. `record` lists the worker as a dead machine.
+    pub(super) fn remove(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        record: Option<Command>,
+    ) -> Action {
         // Read the label from the cluster: a new leader's contact has no description of a worker
         // that has not connected to it.
         let is_job = |state: &WorkerState| state.info.labels.contains_key(JOB_LABEL);
@@ -341,6 +354,7 @@ impl Leader {
             &AttemptEnd::Lost(cause),
             at,
         ));
+        commands.extend(record);
         commands.push(command);
         self.change_worker(worker, commands)
     }

@@ -1,10 +1,13 @@
-//! Remembers lost workers for a while, so that users see what has happened, and trials that need
-//! these workers wait. A new leader does not know which workers the previous leader has lost.
+//! Remembers lost workers, so that users see what has happened, and trials that need these workers
+//! wait. Dead machines are recorded in the log. Of all else here, a new leader knows nothing.
 
 use crate::cluster::{Cluster, WorkerState};
-use crate::id::{Now, WallMs, WorkerId};
+use crate::id::{Now, WorkerId};
 use crate::leader::{Leader, Time};
+use crate::messages::command::{Admission, Command};
+use crate::model::alert::LostWorker;
 use crate::model::allocation::JOB_LABEL;
+use crate::model::hold::machine_of;
 use crate::model::worker::WorkerInfo;
 
 const REMEMBERED_MS: u64 = 3_600_000;
@@ -28,12 +31,13 @@ pub enum Loss {
     GivenUp,
 }
 
-#[derive(Clone, Debug, PartialEq)]
-pub struct LostWorker {
-    pub info: WorkerInfo,
-    pub loss: Loss,
-    pub at: WallMs,
+/// A worker that this leader has lost.
+#[derive(Clone, Debug)]
+pub(in crate::leader) struct RecentLoss {
+    worker: LostWorker,
     since: Now,
+    /// Whether users should see the worker, although the log does not record its loss.
+    is_listed: bool,
 }
 
 /// A worker that was lost or has left, and may come back.
@@ -44,15 +48,16 @@ pub(in crate::leader) struct AbsentWorker {
 }
 
 impl Leader {
-    /// The workers that were lost recently and have not come back, oldest first. Leaves out workers
-    /// that have left as planned or were restarted.
+    /// The dead machines, and then the recent losses that the log does not have, such as those of
+    /// pools. Leaves out workers that have left as planned or were restarted.
     pub fn lost_workers<'a>(
         &'a self,
         cluster: &'a Cluster,
     ) -> impl Iterator<Item = &'a LostWorker> {
-        self.lost
-            .iter()
-            .filter(|lost| cluster.worker(lost.info.worker).is_none())
+        let listed = self.lost.iter().filter(|loss| loss.is_listed);
+        let recent = listed.map(|loss| &loss.worker);
+        let all = cluster.lost_workers().iter().chain(recent);
+        all.filter(|lost| cluster.worker(lost.info.worker).is_none())
     }
 
     /// The workers that were lost or have left, and may come back. Leaves out workers that run as
@@ -99,23 +104,96 @@ impl Leader {
         }
     }
 
-    pub(in crate::leader) fn forget_loss(&mut self, worker: WorkerId) {
-        self.lost.retain(|lost| lost.info.worker != worker);
+    /// The lost worker whose place a new worker with another name takes. The new worker has the
+    /// same data directory, or has a new data directory on the same host.
+    pub(in crate::leader) fn lost_predecessor(
+        &self,
+        cluster: &Cluster,
+        info: &WorkerInfo,
+        replaces: Option<WorkerId>,
+    ) -> Option<WorkerId> {
+        // A recent loss may not be in the log yet.
+        let recent = self.lost.iter().map(|loss| &loss.worker);
+        let machines: Vec<&WorkerInfo> = recent
+            .chain(cluster.lost_workers())
+            .map(|lost| &lost.info)
+            .filter(|lost| !lost.labels.contains_key(JOB_LABEL))
+            .collect();
+
+        let is_known = cluster.worker(info.worker).is_some()
+            || machines.iter().any(|lost| lost.worker == info.worker);
+        let is_predecessor = |lost: &&WorkerInfo| match replaces {
+            Some(replaced) => lost.worker == replaced,
+            None => !is_known && machine_of(lost) == machine_of(info),
+        };
+        let predecessor = machines.into_iter().find(is_predecessor)?;
+        Some(predecessor.worker)
     }
 
-    pub(in crate::leader) fn record_loss(&mut self, time: Time, worker: &WorkerState, loss: Loss) {
+    /// Whether another coordinator would stop at the log entries for lost workers and alerts.
+    pub fn has_older_coordinator(&self) -> bool {
+        self.has_older_coordinator
+    }
+
+    pub(in crate::leader) fn forget_loss(&mut self, worker: WorkerId) {
+        self.lost.retain(|loss| loss.worker.info.worker != worker);
+    }
+
+    /// An operator has removed the worker, so no trial waits for the worker any longer.
+    pub(in crate::leader) fn forget_worker(&mut self, worker: WorkerId) {
+        self.forget_loss(worker);
+        self.absent.retain(|absent| absent.info.worker != worker);
+    }
+
+    /// Returns the command that records a dead machine, if the worker may be one.
+    pub(in crate::leader) fn record_loss(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: &WorkerState,
+        loss: Loss,
+    ) -> Option<Command> {
         self.forget_loss(worker.id());
         self.record_absent(time, worker.info.clone());
         let is_job = worker.info.labels.contains_key(JOB_LABEL);
-        self.lost.push_back(LostWorker {
-            info: worker.info.clone(),
-            loss: if is_job { Loss::JobEnded } else { loss },
-            at: time.wall,
+        // The worker had handed over all its trials, but this leader has not heard its goodbye.
+        let has_left = worker.admission == Admission::Draining && worker.attempts().count() == 0;
+        let is_dead = !is_job && !has_left && !self.has_successor(cluster, worker);
+        let is_logged = is_dead && !self.has_older_coordinator;
+
+        let reason = if is_job { Loss::JobEnded } else { loss }.to_string();
+        self.lost.push_back(RecentLoss {
+            worker: LostWorker {
+                info: worker.info.clone(),
+                reason: reason.clone(),
+                at: time.wall,
+            },
             since: time.now,
+            is_listed: is_job || (is_dead && !is_logged),
         });
         if self.lost.len() > REMEMBERED_MAX {
             self.lost.pop_front();
         }
+
+        is_logged.then_some(Command::RecordLoss {
+            worker: worker.id(),
+            reason,
+            at: time.wall,
+        })
+    }
+
+    /// Whether the machine came back with a new data directory while the leader still waited for
+    /// its earlier worker.
+    fn has_successor(&self, cluster: &Cluster, worker: &WorkerState) -> bool {
+        let last_heard = self.contact(worker.id()).and_then(|c| c.last_heard);
+        let mut later = cluster.workers().filter(|w| w.joined > worker.joined);
+        later.any(|other| {
+            // A host may have several workers with default names. Those that ran at the same time
+            // do not replace each other.
+            let is_on_same_host = machine_of(&other.info) == machine_of(&worker.info);
+            other.info.name == worker.info.name
+                || (is_on_same_host && last_heard.is_some_and(|at| other.joined > at))
+        })
     }
 
     pub(in crate::leader) fn forget_old_losses(&mut self, time: Time) {

@@ -181,6 +181,13 @@ impl Leader {
             .into_iter()
             .collect();
 
+        let lost_predecessor = contact.lost_predecessor;
+        if let Some(worker) = lost_predecessor
+            && !self.has_older_coordinator
+        {
+            commands.push(Command::ForgetLoss { worker });
+        }
+
         let mut losers = BTreeSet::new();
         for stranded in self.resumable(cluster, info.worker, &contact.status) {
             match self.give_back(time, cluster, contact, stranded) {
@@ -189,6 +196,9 @@ impl Leader {
             }
         }
 
+        if let Some(worker) = lost_predecessor {
+            self.forget_loss(worker);
+        }
         if let Some(all) = self.stranded.get_mut(&info.worker) {
             all.retain(|stranded| !losers.contains(&stranded.attempt.id));
         }

@@ -93,12 +93,13 @@ impl Leader {
             return None;
         };
 
+        let mut record = None;
         if !contact.is_replaced {
-            self.record_loss(time, worker, loss);
+            record = self.record_loss(time, cluster, worker, loss);
             self.record_stranded(time, cluster, worker);
         }
 
-        Some(self.remove(time, cluster, id))
+        Some(self.remove(time, cluster, id, record))
     }
 
     /// After how much silence a worker counts as lost, and the reason to record for the loss.

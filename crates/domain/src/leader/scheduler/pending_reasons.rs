@@ -240,7 +240,12 @@ impl Leader {
     }
 
     /// Names the sweep for which the latest attempt of a trial was preempted.
-    fn why_interrupted(&self, cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> Option<String> {
+    pub(in crate::leader) fn why_interrupted(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        trial: &Trial,
+    ) -> Option<String> {
         self.preempted_by
             .get(&sweep.id_of(trial.number))
             .and_then(|id| cluster.sweep(*id))

@@ -252,11 +252,11 @@ pub(in super::super) const TAIL: &[Field] = &[
     Field::new(
         "notify.on",
         FieldType::List {
-            of: &FieldType::choice(&["ended", "failed", "best"]),
+            of: &FieldType::choice(&["ended", "failed", "best", "attention"]),
             min: 1,
-            max: 3,
+            max: 4,
         },
-        "events to notify about. ended: the sweep has ended in any state; failed: it has failed (sent in addition to ended); best: a trial is the best so far. Default: ended and failed",
+        "events to notify about. ended: the sweep has ended in any state; failed: it has failed (sent in addition to ended); best: a trial is the best so far; attention: the sweep cannot go on until a person acts. Default: ended and failed",
         accessors!(tracking.notify.on),
     ),
     Field::new(

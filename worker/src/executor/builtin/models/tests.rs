@@ -69,6 +69,7 @@ fn begin(spec: &Spec, spool: &Path) -> Begin {
             first_epoch: bonfire_domain::messages::order::FirstEpoch::One,
             changed_parameters: Vec::new(),
             lacks_value: false,
+            user: None,
             until_step: None,
         },
         data: Vec::new(),

@@ -1,0 +1,133 @@
+//! Hides secrets in the texts of log records. The code logs no secret on purpose, but it quotes the
+//! errors of users' programs, of libraries and of other servers.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use bonfire_domain::admission::{hide_values, secret_values};
+use bonfire_domain::model::password;
+use regex::Regex;
+
+/// The forms of secrets, each with its replacement.
+const PATTERNS: [(&str, &str); 4] = [
+    // The query of a URL may have a signature or a key.
+    (r#"(://[^\s?]*\?)[^\s"'<>)]+"#, "$1***"),
+    // Python's `requests` quotes a URL without its scheme and host.
+    (
+        r#"(?i)([?&][a-z_-]*(?:signature|sig|token|credential|key)=)[^\s"'<>)]+"#,
+        "$1***",
+    ),
+    // A token in place of a user and a password.
+    (r"://[^\s/:@]+@", "://***@"),
+    (r"(Bearer|Basic) [[:word:].~+/=-]{8,}", "$1 ***"),
+];
+/// A token of the fleet has this many hexadecimal digits.
+const TOKEN_DIGITS: usize = 64;
+/// After these texts, as many digits are a digest.
+const DIGEST_PREFIXES: [&str; 2] = ["blobs/", "sha256:"];
+
+pub(super) struct Secrets {
+    values: Vec<String>,
+}
+
+impl Secrets {
+    /// `variables`: the environment of this process.
+    pub(super) fn of(variables: BTreeMap<String, String>) -> Secrets {
+        let is_file = |value: &str| std::path::Path::new(value).exists();
+        Secrets {
+            values: secret_values(&variables, is_file),
+        }
+    }
+
+    pub(super) fn hide_in(&self, text: &mut String) {
+        hide_values(text, &self.values);
+        hide_tokens(text);
+
+        if text.contains(['@', '=']) {
+            *text = password::hide_in(text);
+        }
+
+        // Few texts can match a pattern, so most processes never need to compile the patterns.
+        if !text.contains(['?', '&', '@']) && !text.contains("Bearer ") && !text.contains("Basic ")
+        {
+            return;
+        }
+
+        static COMPILED: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
+            let compile = |(pattern, replacement)| Some((Regex::new(pattern).ok()?, replacement));
+            PATTERNS.into_iter().filter_map(compile).collect()
+        });
+        for (pattern, replacement) in COMPILED.iter() {
+            if let Cow::Owned(hidden) = pattern.replace_all(text, *replacement) {
+                *text = hidden;
+            }
+        }
+    }
+}
+
+fn hide_tokens(text: &mut String) {
+    if text.len() < TOKEN_DIGITS {
+        return;
+    }
+
+    let is_other = |character: char| !character.is_ascii_hexdigit();
+    let mut hidden = String::with_capacity(text.len());
+    for piece in text.split_inclusive(is_other) {
+        let digits = piece.trim_end_matches(is_other);
+        let is_digest = || {
+            DIGEST_PREFIXES
+                .iter()
+                .any(|prefix| hidden.ends_with(prefix))
+        };
+        if digits.len() >= TOKEN_DIGITS && !is_digest() {
+            hidden.push_str("***");
+            hidden.push_str(&piece[digits.len()..]);
+        } else {
+            hidden.push_str(piece);
+        }
+    }
+    *text = hidden;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hidden(text: &str) -> String {
+        let variables = [("HF_TOKEN", "hf_TOPSECRET"), ("USER", "annabelle")];
+        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let mut text = text.to_owned();
+        Secrets::of(variables.into()).hide_in(&mut text);
+        text
+    }
+
+    #[test]
+    fn each_form_of_a_secret_is_hidden() {
+        let token = "c3".repeat(32);
+        let tokens = format!("{token}.{token} /v1/{token}");
+        for (text, expected) in [
+            ("annabelle has hf_TOPSECRET", "annabelle has ***"),
+            (
+                "at postgres://ann:TOP@db/shop",
+                "at postgres://ann:***@db/shop",
+            ),
+            ("nats://TOP@host:4222", "nats://***@host:4222"),
+            (
+                "(https://s3/a?X-Amz-Signature=TOP&b=c) failed",
+                "(https://s3/a?***) failed",
+            ),
+            (
+                "with url: /a?sv=1&sig=TOP (refused)",
+                "with url: /a?sv=1&sig=*** (refused)",
+            ),
+            ("sent 'Bearer TOP.SECRET'", "sent 'Bearer ***'"),
+            (tokens.as_str(), "***.*** /v1/***"),
+        ] {
+            assert_eq!(hidden(text), expected);
+        }
+
+        let digests = format!("/v1/blobs/{token} of ubuntu@sha256:{token}");
+        assert_eq!(hidden(&digests), digests);
+    }
+}

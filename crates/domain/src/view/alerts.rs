@@ -1,0 +1,226 @@
+//! What needs a person. The first page, `top`, Prometheus and the webhooks all show this list.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{HoldDocument, notable_holds, steps};
+use crate::cluster::{Cluster, Sweep, SweepState, list_names};
+use crate::id::SweepId;
+use crate::leader::Leader;
+use crate::model::hold::HoldKind;
+use crate::model::worker::WorkerInfo;
+use crate::placement::check_fit;
+
+/// The states of alerts. The alert of a hold has the state of that hold instead.
+pub const LOST: &str = "lost";
+pub const UNREACHABLE: &str = "unreachable";
+pub const DISK_FULL: &str = "disk-full";
+pub const AWAITS_OWNER: &str = "awaits-owner";
+/// A job in place may still run on a lost worker.
+pub const STRANDED: &str = "stranded";
+pub const BLOCKED: &str = "blocked";
+pub const WEBHOOK_FAILING: &str = "webhook-failing";
+
+/// A trouble of a worker, a GPU, a coordinator or a sweep.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AlertDocument {
+    pub state: String,
+    pub worker: Option<String>,
+    pub device: Option<String>,
+    /// The address of a coordinator.
+    pub coordinator: Option<String>,
+    pub sweep: Option<String>,
+    pub owner: Option<String>,
+    pub reason: Option<String>,
+    pub by: Option<String>,
+    pub until: Option<String>,
+    /// A sentence with the subject, the trouble and the remedy.
+    pub text: String,
+    /// The sweeps that cannot go on because of the trouble.
+    #[serde(skip)]
+    pub affected: Vec<SweepId>,
+}
+
+impl AlertDocument {
+    pub fn new(state: &str, text: String) -> AlertDocument {
+        AlertDocument {
+            state: state.to_owned(),
+            text,
+            ..AlertDocument::default()
+        }
+    }
+
+    /// Identifies the alert for as long as its trouble lasts, even if the text changes. Keys are
+    /// stored in the log.
+    pub fn key(&self) -> String {
+        format!("{} {}", self.state, self.subject())
+    }
+
+    /// Identifies what is in trouble.
+    pub fn subject(&self) -> String {
+        let parts = [&self.worker, &self.device, &self.coordinator, &self.sweep];
+        let parts = parts.map(|part| part.as_deref().unwrap_or_default());
+        parts.join("|")
+    }
+
+    /// Whether a worker or a GPU is [set aside](crate::model::hold).
+    pub fn is_hold(&self) -> bool {
+        self.worker.is_some() && ![LOST, UNREACHABLE, DISK_FULL].contains(&self.state.as_str())
+    }
+
+    /// False for a worker or a GPU that somebody has closed or drained on purpose.
+    pub fn needs_person(&self) -> bool {
+        ![HoldKind::Closed.name(), HoldKind::Draining.name()].contains(&self.state.as_str())
+    }
+
+    fn of_worker(state: &str, worker: &WorkerInfo, reason: String) -> AlertDocument {
+        AlertDocument {
+            worker: Some(worker.name.clone()),
+            reason: Some(reason.clone()),
+            ..AlertDocument::new(state, reason)
+        }
+    }
+
+    fn of_hold(worker: String, hold: HoldDocument) -> AlertDocument {
+        let alert = AlertDocument::new(&hold.state, hold.line(&worker));
+        AlertDocument {
+            worker: Some(worker),
+            device: hold.device,
+            sweep: hold.sweep,
+            reason: hold.reason,
+            by: hold.by,
+            until: hold.until,
+            ..alert
+        }
+    }
+
+    /// `what`: the beginning of the text, which the owner and the reason follow.
+    fn of_sweep(state: &str, sweep: &Sweep, what: &str, reason: String) -> AlertDocument {
+        let text = match sweep.owner() {
+            Some(owner) => format!("{what} (owner: {owner}): {reason}"),
+            None => format!("{what}: {reason}"),
+        };
+        AlertDocument {
+            sweep: Some(sweep.name.clone()),
+            owner: sweep.owner().map(str::to_owned),
+            reason: Some(reason),
+            affected: vec![sweep.id],
+            ..AlertDocument::new(state, text)
+        }
+    }
+}
+
+/// The alerts about workers and sweeps. Those about coordinators are not in the replicated state.
+pub fn alerts(cluster: &Cluster, leader: &Leader) -> Vec<AlertDocument> {
+    let is_open = |sweep: &&Sweep| matches!(sweep.state, SweepState::Running | SweepState::Paused);
+    let open: Vec<&Sweep> = cluster.sweeps().filter(is_open).collect();
+
+    let mut alerts = dead_machines(cluster, &open);
+    alerts.extend(worker_troubles(cluster, leader));
+    let holds = notable_holds(cluster, leader).into_iter();
+    alerts.extend(holds.map(|((worker, ..), hold)| AlertDocument::of_hold(worker, hold)));
+    alerts.extend(open.iter().filter_map(|sweep| paused_job(sweep)));
+    alerts.extend(blocked_pipelines(cluster, &open));
+    alerts
+}
+
+/// The names of the workers whose health the leader does not know now, for example because they
+/// have not connected to a new leader yet.
+pub fn workers_of_unknown_health(cluster: &Cluster, leader: &Leader) -> BTreeSet<String> {
+    let answers = |id| leader.contact(id).is_some_and(|contact| contact.answers());
+    let silent = cluster.workers().filter(|worker| !answers(worker.id()));
+    let mut names: BTreeSet<String> = silent.map(|worker| worker.info.name.clone()).collect();
+
+    let holds = crate::leader::holds(cluster, Some(leader)).into_iter();
+    let checked = holds.filter(|hold| hold.kind == HoldKind::Checking);
+    names.extend(checked.map(|hold| hold.name.to_owned()));
+    names
+}
+
+fn dead_machines(cluster: &Cluster, open: &[&Sweep]) -> Vec<AlertDocument> {
+    if cluster.lost_workers().is_empty() {
+        return Vec::new();
+    }
+
+    let fits = |sweep: &Sweep, worker: &WorkerInfo| {
+        check_fit(&sweep.spec, &worker.labels, worker.memory, &worker.slots).is_ok()
+    };
+    // Fitting is slow in a long queue, and only a sweep's own webhook needs the result.
+    let lacks_worker = |sweep: &&&Sweep| {
+        sweep.spec.tracking.notify.tells("attention")
+            && sweep.waits_for_workers()
+            && !cluster.workers().any(|worker| fits(sweep, &worker.info))
+    };
+    let without_worker: Vec<&Sweep> = open.iter().filter(lacks_worker).copied().collect();
+
+    let mut alerts = Vec::new();
+    for lost in cluster.lost_workers() {
+        let name = &lost.info.name;
+        let reason = &lost.reason;
+        let waiting = without_worker.iter().filter(|s| fits(s, &lost.info));
+        alerts.push(AlertDocument {
+            text: format!(
+                "{name} is lost: {reason}. If it is gone for good: bonfire fleet remove {name}"
+            ),
+            affected: waiting.map(|sweep| sweep.id).collect(),
+            ..AlertDocument::of_worker(LOST, &lost.info, reason.clone())
+        });
+    }
+    alerts
+}
+
+fn worker_troubles(cluster: &Cluster, leader: &Leader) -> Vec<AlertDocument> {
+    let mut alerts = Vec::new();
+    for worker in cluster.workers() {
+        if let Some(reason) = leader.why_silent(cluster, worker.id()) {
+            alerts.push(AlertDocument::of_worker(UNREACHABLE, &worker.info, reason));
+        } else if let Some(reason) = leader.why_disk_full(cluster, worker.id()) {
+            alerts.push(AlertDocument {
+                affected: worker.attempts().map(|(_, id)| id.trial.sweep).collect(),
+                ..AlertDocument::of_worker(DISK_FULL, &worker.info, reason)
+            });
+        }
+    }
+    alerts
+}
+
+/// The alert for a job in place that bonfire must not restart by itself.
+fn paused_job(sweep: &Sweep) -> Option<AlertDocument> {
+    let (state, reason) = if sweep.state == SweepState::Paused {
+        (AWAITS_OWNER, sweep.why_paused_by_restore()?)
+    } else if let Some(reason) = sweep.why_awaits_consent() {
+        (AWAITS_OWNER, reason)
+    } else {
+        (STRANDED, sweep.why_paused_in_place()?)
+    };
+    let what = format!("{} waits for its owner", sweep.name);
+    Some(AlertDocument::of_sweep(state, sweep, &what, reason))
+}
+
+/// One alert for each cause, however many steps wait behind that cause.
+fn blocked_pipelines(cluster: &Cluster, open: &[&Sweep]) -> Vec<AlertDocument> {
+    let waiting: Vec<&Sweep> = open.iter().copied().filter(|s| s.awaits_steps()).collect();
+    let mut by_cause: BTreeMap<(String, Option<&str>), Vec<&Sweep>> = BTreeMap::new();
+    for (id, step) in steps(cluster, &waiting) {
+        if let Some(cause) = step.blocked
+            && let Some(sweep) = cluster.sweep(id)
+        {
+            let blocked = by_cause.entry((cause, sweep.owner())).or_default();
+            blocked.push(sweep);
+        }
+    }
+
+    let alert = |((cause, _), blocked): ((String, _), Vec<&Sweep>)| {
+        let names: Vec<String> = blocked.iter().map(|step| step.name.clone()).collect();
+        let what = format!("the pipeline with {} cannot go on", list_names(&names));
+        // The step that has failed may be the only one with a webhook.
+        let with_awaited = blocked.iter().flat_map(|s| s.awaited().chain([s.id]));
+        Some(AlertDocument {
+            affected: with_awaited.collect(),
+            ..AlertDocument::of_sweep(BLOCKED, blocked.first()?, &what, cause)
+        })
+    };
+    by_cause.into_iter().filter_map(alert).collect()
+}
