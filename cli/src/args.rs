@@ -13,6 +13,7 @@ mod import;
 mod init;
 mod model;
 mod reading;
+mod rival_commands;
 mod serve;
 mod sim;
 mod spec;
@@ -164,15 +165,15 @@ pub enum Command {
         mut_arg("workers", |workers| workers.help("Number of workers to start; they share the cores of this machine [default: 1]"))
     )]
     Up(Up),
-    /// Open the web interface in the browser
+    /// Open the web interface (dashboard) in the browser
     #[command(after_help = "Examples:\n  bonfire open\n  bonfire open --print")]
     Open(Open),
-    /// Start a coordinator
+    /// Start a coordinator, the head node of a cluster
     #[command(
         after_help = "Examples:\n  bonfire coordinator --data /var/lib/bonfire\n  bonfire coordinator --config coordinator.toml"
     )]
     Coordinator(Coordinator),
-    /// Start a worker on this machine; --coordinator or --config names its coordinator
+    /// Start a worker node on this machine; --coordinator or --config names its coordinator
     #[command(
         after_help = "Examples:\n  bonfire worker --coordinator host:7400 --token-file token\n  bonfire worker --config worker.toml"
     )]
@@ -185,7 +186,7 @@ pub enum Command {
     /// Print the JSON schema of a kind of spec, for editors
     #[command(after_help = "Example:\n  bonfire schema sweep > sweep.schema.json")]
     Schema(Schema),
-    /// Submit, list, watch, pause, resume, edit and cancel sweeps and jobs
+    /// Submit, list, watch, pause, resume, edit and cancel sweeps (hyperparameter searches) and jobs
     #[command(after_help = "Example:\n  bonfire sweep list", subcommand)]
     Sweep(SweepCommand),
     /// Show who runs on which GPU, who waits and why, and the GPU hours of each user
@@ -222,7 +223,7 @@ pub enum Command {
     /// rows, logs and metrics of deleted sweeps
     #[command(after_help = "Examples:\n  bonfire gc --dry-run\n  bonfire gc --older-than 30d")]
     Gc(Gc),
-    /// Predict the rows of a file
+    /// Predict the rows of a file (batch inference)
     #[command(
         after_help = "Examples:\n  bonfire predict best new.csv predictions.csv\n  bonfire predict digits@production new.parquet predictions.parquet"
     )]
@@ -230,7 +231,7 @@ pub enum Command {
     /// Evaluate a model on a file with labelled rows
     #[command(after_help = "Example:\n  bonfire evaluate best test.csv --html report.html")]
     Evaluate(Evaluate),
-    /// Show how much each column matters to a model
+    /// Show how much each column matters to a model (feature importance)
     #[command(
         after_help = "Examples:\n  bonfire explain best\n  bonfire explain churn@production test.csv -o json"
     )]

@@ -7,6 +7,10 @@ theme:
   font: false # the site loads nothing from other hosts
   palette: { primary: deep orange }
   features: [content.code.copy, navigation.footer, search.highlight]
+plugins:
+  - search:
+      # The search takes each typed word as a prefix, so "a" or "do" in a question would match most titles. Such words separate instead.
+      separator: '[\s\-?]+|\b(?:[Hh]ow|[Ww]hat|[Ww]here|[Ww]hich|[Ww]hy|[Cc]an|[Dd]o|does|[Ii]s|are|[Ii]|my|an?|the|to|of|in|on|for|from|with|and|or|per|out|use)\b'
 markdown_extensions:
   - pymdownx.superfences
   - toc:

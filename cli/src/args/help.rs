@@ -6,6 +6,7 @@ use clap::{Arg, Command, CommandFactory, FromArgMatches};
 
 use super::Cli;
 use super::groups::{MAIN, TRIAL, with_groups};
+use super::rival_commands::with_suggestions;
 
 const GENERAL_OPTIONS: &str =
     "For general options, such as --data, --coordinator and -o json, see bonfire --help";
@@ -15,7 +16,9 @@ const GENERAL_OPTIONS: &str =
 /// # Errors
 /// They are invalid, or ask for the help or the version.
 pub fn parse() -> Result<Cli, clap::Error> {
-    let matches = command().try_get_matches()?;
+    let matches = command()
+        .try_get_matches()
+        .map_err(|error| with_suggestions(error, &Cli::command(), std::env::args_os()))?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     let source = matches.value_source("coordinator");
     cli.global.is_from_environment = source == Some(clap::parser::ValueSource::EnvVariable);

@@ -8,7 +8,7 @@ use super::{LocalArgs, PlanArgs, SpecArgs, WorkArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum SweepCommand {
-    /// Submit a sweep and print its name, without waiting for results
+    /// Submit a sweep and print its name, without waiting for results, like sbatch
     ///
     /// Without a running coordinator, the sweep is only stored; start it with
     /// `bonfire sweep resume`.
@@ -31,7 +31,7 @@ pub enum SweepCommand {
     /// Show the progress of a sweep until it ends; Ctrl-C ends only this command
     #[command(after_help = "Example:\n  bonfire sweep watch digits-k2f")]
     Watch(NamedSweep),
-    /// Show the best trials
+    /// Show the best trials and their hyperparameters
     #[command(
         after_help = "Examples:\n  bonfire sweep top last -n 5\n  bonfire sweep top last --pareto -o json"
     )]
@@ -39,7 +39,7 @@ pub enum SweepCommand {
     /// Show which trials the sampler would run next, with predicted results
     #[command(after_help = "Example:\n  bonfire sweep suggest last -n 3")]
     Suggest(Suggest),
-    /// Show how much each parameter affects the objective
+    /// Show the importance of each hyperparameter for the objective
     #[command(after_help = "Example:\n  bonfire sweep importance last --pairs")]
     Importance(ImportanceArgs),
     /// Change the priority, limits, workers or search space of a sweep, or continue one that has

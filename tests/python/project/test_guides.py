@@ -61,15 +61,18 @@ def submitted(process):
 
 def test_the_readme_trains_on_two_workers_and_has_the_same_weights_after_a_kill(reader):
     changes = {"/tmp/": "", "configs/data/digits.csv": f"{ROOT}/configs/data/digits.csv", "epochs: 300": "epochs: 50"}
+    changes["--epochs 400"] = "--epochs 55"
     changes["bonfire-data/worker-token"] = "../laptop/bonfire-data/worker-token"
     reader.open("README.md", changes)
     reader.follow(until="sweep watch")
     wait_until(lambda: saved_epochs(reader, "last"))
     stop(reader.servers["third"], signal.SIGKILL)
     reader.start(reader.servers["third"].command.line, "third")
-    reader.follow(until="search.py")
+    reader.follow(until="trial resume")
     starts = [document(reader, f"trial show last/{number}")["attempt_history"] for number in range(3)]
     assert any(len(history) > 1 for history in starts)
+    reader.follow(until="search.py")
+    wait_until(lambda: max(saved_epochs(reader, "last").values()) == 55)
 
 
 def test_a_script_is_tuned_here_and_on_a_fleet_that_loses_a_worker(with_pytorch, tmp_path):
@@ -83,7 +86,7 @@ def test_a_script_is_tuned_here_and_on_a_fleet_that_loses_a_worker(with_pytorch,
     shutil.copy(reader.path("train.py"), reader.path(machine="first"))
     shutil.copy(reader.path("tune.yaml"), reader.path(machine="first"))
     reader.home = "first"
-    reader.open("docs/guides/team.md", {" --name": " --slots 1 --name"})
+    reader.open("docs/guides/fleet.md", {" --name": " --slots 1 --name"})
     reader.follow(until="token create")
     wait_until(lambda: len(document(reader, "fleet list")) == 2)
     hold.touch()
@@ -101,6 +104,31 @@ def test_a_script_is_tuned_here_and_on_a_fleet_that_loses_a_worker(with_pytorch,
     assert continued["from_step"] > 0
     assert trials[0]["value"] == undisturbed["value"]
     assert reader.path("best.pt").stat().st_size > 1000
+
+
+def test_a_search_is_widened_and_its_winner_confirmed(reader):
+    shutil.copy(ROOT / "configs/data/digits.csv", reader.path())
+    # `importance` needs 16 trials. With one at a time, the search is the same in each run.
+    changes = {"trials: 20": "parallel: 1, trials: 16", "trials=30": "trials=20", "epochs: 12": "epochs: 3"}
+    reader.open("docs/guides/search.md", changes)
+    importance = reader.follow(until="sweep edit")
+    assert importance.index("optimizer.lr") < min(importance.index("model.dropout"), importance.index("model.hidden"))
+    reader.follow()
+    assert document(reader, "trial show best")["parameters"]["optimizer.lr"] > 3e-3
+
+
+def test_a_transformer_has_the_same_weights_on_one_worker_and_on_two_machines(reader):
+    reader.path("moby_dick.txt").write_text((ROOT / "configs/data/moby_dick.txt").read_text()[:3000])
+    reader.open("docs/guides/distributed.md", {"width: 128": "width: 32"})
+    reader.follow(until="resources.slots")
+    on_the_fleet, reader.steps = reader.steps, []
+
+    reader.open("docs/guides/fleet.md", {" --name": " --slots 2 --name"})
+    reader.follow(until="fleet list")
+    wait_until(lambda: len(document(reader, "fleet list")) == 2)
+    reader.steps = on_the_fleet
+    reader.follow()
+    reader.run("bonfire checkpoint export last/0 fleet.safetensors && cmp one.safetensors fleet.safetensors")
 
 
 def test_a_model_is_trained_longer_forked_moved_and_started_on_new_rows(reader):
@@ -242,7 +270,8 @@ def test_a_fleet_for_a_team_is_backed_up_and_restarted(reader, tmp_path):
         return {trial["parameters"]["x"]: trial["value"] for trial in sweep["trials"] if trial["value"] is not None}
 
     changes = {"submit digits.yaml": "submit digits.yaml --set search.limit.trials=6", " --name": " --slots 1 --name"}
-    reader.open("docs/guides/team.md", changes)
+    reader.open("docs/guides/fleet.md", changes)
+    reader.open("docs/guides/team.md")
     reader.follow(until="fleet list")
     wait_until(lambda: len(document(reader, "fleet list")) == 2)
     reader.follow()

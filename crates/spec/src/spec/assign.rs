@@ -6,7 +6,6 @@ use serde_json::Value as Json;
 use super::field::{self, Field};
 use super::field_type::FieldType;
 use super::fields::OPTIONS;
-use super::fields::SWEEP;
 use super::problem::Problem;
 use super::tree::Scalar;
 use super::{ModelSpec, OptimizerKind, ScheduleKind, Spec, clash, defaults};
@@ -119,7 +118,10 @@ pub(super) fn resolve(spec: &Spec, name: &str) -> Result<(&'static Field, Option
         if is_in_fixed_map(path) {
             return Err(NOT_SEARCHABLE.into());
         }
-        return Err(format!("unknown setting{}", SWEEP.suggest_path(path)));
+        return Err(format!(
+            "unknown setting{}",
+            super::rival_keys::suggest_for_sweep(path)
+        ));
     };
     let kind = field::kind_in(spec, first.group());
     let Some(field) = field::at(path).find(|field| field.exists_for(&kind)) else {

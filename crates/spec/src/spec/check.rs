@@ -216,7 +216,7 @@ fn find_unknown(root: &Node, node: &Node, group: &str, sink: &mut Sink) {
         } else if entry.key == "<<" {
             sink.push(entry.at, path, "merge keys are not supported");
         } else if !SWEEP.is_group(&path) {
-            let hint = SWEEP.suggest_path(&path);
+            let hint = super::rival_keys::suggest_for_sweep(&path);
             sink.push(entry.at, path, format!("unknown key{hint}"));
         } else {
             match &entry.value.content {

@@ -135,7 +135,10 @@ fn why_fixed(spec: &Spec, path: &str) -> Option<String> {
                 KEYS.join(", ")
             ));
         } else {
-            return Some(format!("unknown key{}", SWEEP.suggest_path(path)));
+            return Some(format!(
+                "unknown key{}",
+                super::rival_keys::suggest_for_sweep(path)
+            ));
         }
     } else if scheduler.is_none() && path.starts_with("search") {
         "this sweep is a single trial and has no search"

@@ -44,6 +44,7 @@ mod program;
 mod reference;
 mod require;
 mod resolved;
+mod rival_keys;
 mod schema;
 mod shards;
 mod similarity;

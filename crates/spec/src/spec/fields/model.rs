@@ -98,7 +98,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::new(
         "model.from",
         FieldType::Text,
-        "a network from whose weights each trial starts: a checkpoint, a trial or sweep for its best checkpoint, a registered model, an exported file, or {inputs.NAME}; see continuing.md",
+        "a network to fine-tune, from whose weights each trial starts: a checkpoint, a trial or sweep for its best checkpoint, a registered model, an exported file, or {inputs.NAME}; see continuing.md",
         accessors!(continuation.from),
     ),
     Field::new(

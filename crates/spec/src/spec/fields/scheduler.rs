@@ -22,7 +22,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
             words: &["none", "auto", "median", "asha", "hyperband", "pasha", "wilcoxon", "plateau", "bohb", "pbt"],
             unsupported: &["successive_halving", "freeze_thaw"],
         },
-        "early stopping algorithm; auto is recommended, and none trains every trial to its end",
+        "early stopping (pruning) algorithm; auto is recommended, and none trains every trial to its end",
         |s| {
             let name = match s.search.as_ref()?.scheduler {
                 SchedulerKind::None => "none",

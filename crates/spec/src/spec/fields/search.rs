@@ -84,7 +84,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
             min: 2,
             max: OBJECTIVES_MAX,
         },
-        "two or three metrics to optimise together, each with its goal; replaces search.objective",
+        "multi-objective search: two or three metrics to optimise together, each with its goal; replaces search.objective",
         |s| Some(s.objectives().map(objective_json).collect()),
         |_, _| {}, // read by `objectives`, which knows the task's metrics
     ),
@@ -96,7 +96,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
             ],
             unsupported: &["evolution", "halton"],
         },
-        "search algorithm; auto chooses one based on the search space and the number of finished trials",
+        "search algorithm; gp and tpe are Bayesian optimisation; auto chooses one based on the search space and the number of finished trials",
         |s| word_of(&s.search.as_ref()?.sampler),
         |s, v| with(s, |search| set_word(&mut search.sampler, &v)),
     ),
@@ -179,7 +179,7 @@ pub(in super::super) const REST: &[Field] = &[
             min: 1,
             max: FROM_MAX,
         },
-        "earlier sweeps whose results guide the first trials",
+        "warm start: earlier sweeps whose results guide the first trials",
         accessors!(search?.from),
     ),
     Field::custom(

@@ -58,7 +58,7 @@ pub(in super::super) const RESOURCES: &[Field] = &[
     Field::custom(
         "resources.workers",
         FieldType::IntOrRange { min: 1, max: 1_024 },
-        "number of processes that train each trial together, on one machine or several; each gets resources.slots and resources.gpu. With min and max, a trial continues when workers leave or join; your own program is then started again from its checkpoint",
+        "distributed training: number of processes that train each trial together, on one machine or several (multi-node); each gets resources.slots and resources.gpu. With min and max, a trial continues when workers leave or join; your own program is then started again from its checkpoint",
         |s| match (s.resources.min_workers(), s.resources.workers) {
             (min, max) if min == max => Some(max.into()),
             (min, max) => Some(json!({ "min": min, "max": max })),

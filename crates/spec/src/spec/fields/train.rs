@@ -234,7 +234,7 @@ pub(in super::super) const TRAIN: &[Field] = &[
     Field::new(
         "train.precision",
         FieldType::choice(&["f32", "bf16", "f16"]),
-        "number format of the computation; the weights are always f32",
+        "number format of the computation: bf16 and f16 are mixed precision; the weights are always f32",
         accessors!(train.precision),
     ),
     Field::custom(
@@ -252,7 +252,7 @@ pub(in super::super) const TRAIN: &[Field] = &[
     Field::custom(
         "train.virtual_shards",
         FieldType::Or("auto", &FieldType::int(1, 4_096)),
-        "number of parts of each batch, whose gradients are added in a fixed order; auto: 1 for one worker, at least 8 for several, and one per worker with local_updates. With batch normalisation, auto takes fewer if that leaves 32 rows in each, but at least one per worker. For a program with the crate bonfire-trial or bonfire-burn, auto is the maximum of resources.workers",
+        "number of parts of each batch, whose gradients are added in a fixed order (gradient accumulation); auto: 1 for one worker, at least 8 for several, and one per worker with local_updates. With batch normalisation, auto takes fewer if that leaves 32 rows in each, but at least one per worker. For a program with the crate bonfire-trial or bonfire-burn, auto is the maximum of resources.workers",
         |s| match NonZeroU32::new(s.train.virtual_shards) {
             None if s.program.is_some() => None,
             shards => get(&shards),
