@@ -186,7 +186,8 @@ pub enum Command {
     /// Print the JSON schema of a kind of spec, for editors
     #[command(after_help = "Example:\n  bonfire schema sweep > sweep.schema.json")]
     Schema(Schema),
-    /// Submit, list, watch, pause, resume, edit and cancel sweeps (hyperparameter searches) and jobs
+    /// Submit, list, watch, pause, resume, edit and cancel sweeps (hyperparameter searches) and
+    /// jobs
     #[command(after_help = "Example:\n  bonfire sweep list", subcommand)]
     Sweep(SweepCommand),
     /// Show who runs on which GPU, who waits and why, and the GPU hours of each user

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bonfire_domain::LeaderConfig;
+use bonfire_domain::model::secrets::without_quoted_value;
 use bonfire_domain::model::worker_timeouts::WorkerTimeouts;
 use bonfire_domain::spec::Notify;
 use bonfire_proto::{Token, address};
@@ -229,7 +230,7 @@ impl Limits {
 /// An error in the configuration file.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("configuration: {0}")]
+    #[error("configuration: {}", without_quoted_value(.0))]
     Toml(#[from] toml::de::Error),
     #[error("configuration: set both certificate and certificate_key, or neither")]
     IncompleteCertificate,

@@ -184,6 +184,7 @@ pub async fn start(
     let worker_token = disk.worker_token.clone();
     let pools = Some(services.pools());
 
+    controllers::webhooks::warn_of_missing_key(&config.notify);
     let (_, health) = tokio::sync::watch::channel(health);
     let own_disk = controllers::alerts::watch_own_disk(
         health,

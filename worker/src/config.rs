@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::model::allocation::{JOB_LABEL, Lifetime};
+use bonfire_domain::model::secrets::without_quoted_value;
 use bonfire_launch::ports::PortRange;
 use bonfire_proto::{Token, TokenError};
 use bonfire_runtime::machine::slurm::SlurmJob;
@@ -123,7 +124,7 @@ const HEARTBEAT_MAX: Duration = Duration::from_secs(3);
 /// Why a configuration is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("worker configuration: {0}")]
+    #[error("worker configuration: {}", without_quoted_value(.0))]
     Toml(#[from] toml::de::Error),
     #[error("worker configuration: {key}: {problem}")]
     Value { key: &'static str, problem: String },

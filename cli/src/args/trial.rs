@@ -22,8 +22,8 @@ pub enum TrialCommand {
         after_help = "Examples:\n  bonfire trial files best\n  bonfire trial files train-k2f/0 old-code"
     )]
     Files(TrialFiles),
-    /// Reproduce a trial: run it again with its stored files, data, parameters and seed. The result is a new
-    /// sweep with one trial
+    /// Reproduce a trial: run it again with its stored files, data, parameters and seed. The result
+    /// is a new sweep with one trial
     #[command(after_help = "Example:\n  bonfire trial repeat train-k2f/17")]
     Repeat(RepeatTrial),
     /// Show the log output of a trial

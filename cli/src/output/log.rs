@@ -1,11 +1,10 @@
 //! The log of the coordinator, workers and servers in this process.
 //!
 //! A thread that logs only collects a [`record`] and puts it into the [`queue`]. The queue's own
-//! thread hides [`secrets`], formats the record and writes it.
+//! thread hides secrets, formats the record and writes it.
 
 mod queue;
 mod record;
-mod secrets;
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::{Arc, OnceLock};
@@ -22,7 +21,6 @@ use tracing_subscriber::{EnvFilter, Layer};
 
 use self::queue::{Entry, Queue};
 use self::record::{Fields, Record};
-use self::secrets::Secrets;
 use super::is_json_lines;
 
 /// How long a process that ends waits for the reader of its log.
@@ -48,7 +46,7 @@ static LOG: OnceLock<(Role, Arc<Queue>)> = OnceLock::new();
 /// # Errors
 /// No thread can be started.
 pub fn start(role: Role) -> io::Result<()> {
-    let secrets = Secrets::of(bonfire_launch::variables::worker_variables());
+    let secrets = bonfire_launch::secrets::own_secrets();
     let has_colours = io::stderr().is_terminal();
     let queue = Queue::start(move |entry| {
         write_line(match entry {
@@ -100,7 +98,10 @@ fn filter(role: Role) -> EnvFilter {
         Role::ModelServer => "error,bonfire_serving=info",
         Role::Command => "error",
     };
-    let variable = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
+    let variable = |name| {
+        let text = std::env::var(name).ok()?;
+        (!text.is_empty()).then(|| with_usual_levels(&text))
+    };
     let is_level = |directive: &str| directive.parse::<LevelFilter>().is_ok();
 
     let (name, directives) = match (variable("BONFIRE_LOG"), variable("RUST_LOG")) {
@@ -113,12 +114,37 @@ fn filter(role: Role) -> EnvFilter {
         (None, _) => return EnvFilter::new(default),
     };
 
-    EnvFilter::try_new(directives).unwrap_or_else(|error| {
+    // The library takes any other word for a module, and would then log nothing else.
+    let is_mistake = |word: &&str| {
+        let is_ours = word.starts_with("bonfire") || *word == "raft";
+        !word.is_empty() && !word.contains(['=', '[']) && !is_level(word) && !is_ours
+    };
+    let filter = match directives.split(',').find(is_mistake) {
+        Some(word) if name == "BONFIRE_LOG" => Err(format!("{word:?} is not a level")),
+        _ => EnvFilter::try_new(&directives).map_err(|error| error.to_string()),
+    };
+
+    filter.unwrap_or_else(|error| {
         super::warn(&format!(
             "{name} is ignored: {error}; write a level such as debug, or a list such as warn,bonfire=debug"
         ));
         EnvFilter::new(default)
     })
+}
+
+/// Accepts Python's name for the level `warn`, and spaces after commas.
+fn with_usual_levels(directives: &str) -> String {
+    let words = directives.split(',').map(|directive| {
+        let directive = directive.trim();
+        let level_start = directive.rfind('=').map_or(0, |index| index + 1);
+        let (module, level) = directive.split_at(level_start);
+        if level.eq_ignore_ascii_case("warning") {
+            format!("{module}warn")
+        } else {
+            directive.to_owned()
+        }
+    });
+    words.collect::<Vec<_>>().join(",")
 }
 
 /// Below the level info, libraries log what they send and receive, in any encoding. Secrets in such

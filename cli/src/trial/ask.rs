@@ -18,6 +18,8 @@ use crate::output::{is_json, json, note, print, print_result, table};
 /// There is no such sweep, its trials are not external, or the fleet cannot be reached.
 pub async fn ask(global: &Global, args: &Ask) -> Outcome {
     let request = match args.request {
+        // In gRPC, 0 stands for no number.
+        Some(0) => u64::MAX,
         Some(request) => request,
         None => documents::random_id()?,
     };

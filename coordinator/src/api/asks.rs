@@ -9,9 +9,10 @@ use bonfire_domain::messages::effect::{Effect, Refusal};
 use bonfire_domain::view::{AskDocument, TellDocument};
 use bonfire_proto::wire::{Ask, Tell};
 
-use crate::api::commands::{CommandError, no_random_bytes};
+use crate::api::commands::CommandError;
 use crate::api::context::Context;
 use crate::api::owners::{find_sweep, find_trial};
+use crate::api::repeats::trial_number;
 use crate::app::AppError;
 
 /// How long a request waits for a slow sampler. This is shorter than the timeout of bonfire's own
@@ -25,10 +26,7 @@ pub(crate) async fn ask(context: &Context, request: Ask) -> Result<AskDocument, 
     context.app.read(|_| ()).await?;
 
     let sweep = find_sweep(context, request.sweep).await?;
-    let request_id = match request.request_id {
-        Some(request_id) => request_id,
-        None => getrandom::u64().map_err(no_random_bytes)?,
-    };
+    let request_id = trial_number(context, sweep, request.request_id, "ask").await?;
     let answer = context.app.ask_trial(sweep, request_id);
     let answer = tokio::time::timeout(ASK_TIMEOUT, answer).await;
     Ok(answer.unwrap_or(Err(AppError::SamplerBusy))?)

@@ -11,13 +11,15 @@ use bonfire_domain::messages::effect::{Effect, Refusal};
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{Digest, SweepId};
 use bonfire_proto::wire::{Action, Change, Changed};
+use serde_json::json;
 use tokio::task::spawn_blocking;
 
 use crate::access::caller::caller;
-use crate::api::commands::{CommandError, request_or_random};
+use crate::api::commands::CommandError;
 use crate::api::context::Context;
 use crate::api::deletion_guard;
 use crate::api::owners::{check_limits, find_checkpoint, find_sweep, find_trial};
+use crate::api::repeats::{if_set, trial_number};
 use crate::app::AppError;
 use crate::controllers::admission::admit;
 use crate::controllers::mlflow::SendError;
@@ -81,9 +83,17 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
             let at_step = fork.step.map_or_else(String::new, |n| format!("@{n}"));
             let name = format!("{}{at_step}", fork.trial);
             let has_step = name.contains('@');
+            let settings = match &edit {
+                Some(ChangeStep::Edit(settings)) => settings.as_slice(),
+                _ => &[],
+            };
+            // The name counts, since a parent that still runs has a newer checkpoint at a repeat.
+            let content = json!([name, fork.parameters, fork.epochs, settings]).to_string();
+
             let (parent, step) = find_checkpoint(context, name).await?;
+            let number = if_set(fork.request_id);
             let fork = ChangeStep::Fork {
-                request: request_or_random(fork.request_id)?,
+                request: trial_number(context, parent.sweep, number, &content).await?,
                 parent: parent.number,
                 step: has_step.then_some(step),
                 parameters: fork.parameters,

@@ -22,7 +22,7 @@ use crate::access::caller::{submitter, user};
 use crate::api::context::Context;
 use crate::api::documents::sweep_name;
 use crate::api::owners::{NameOwnership, check_limits, find_trial};
-use crate::api::{deletion_guard, hidden_addresses, steps};
+use crate::api::{deletion_guard, hidden_addresses, repeats, steps};
 use crate::app::{AppError, View};
 use crate::controllers::admission::{admit, describe};
 
@@ -89,19 +89,10 @@ pub(crate) fn is_completed(text: &str) -> bool {
     keys.is_ok_and(|keys| keys.contains_key("objective") && !keys.contains_key("kind"))
 }
 
-/// Replaces 0, which is what gRPC sends for an unset number, so that such a call is never taken for
-/// the repeat of another call.
-pub(crate) fn request_or_random(request_id: u64) -> Result<u64, CommandError> {
-    match request_id {
-        0 => getrandom::u64().map_err(no_random_bytes),
-        request_id => Ok(request_id),
-    }
-}
-
 /// Submits a spec that a client has completed. The spec is stored as the client's own text, because
 /// that text also shows which fields the client's release knows. [`spec_for_log`] may add to it.
 pub(crate) async fn submit(context: &Context, mut request: Submit) -> Result<String, CommandError> {
-    request.request_id = request_or_random(request.request_id)?;
+    request.request_id = repeats::sweep_number(context, &request).await?;
     // A retried request returns the sweep that it already created, even if the workers have changed
     // since.
     if let Some(name) = requested_sweep(context, request.request_id).await? {

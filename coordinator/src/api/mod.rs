@@ -15,6 +15,7 @@ pub(crate) mod http;
 pub(crate) mod inputs;
 pub(crate) mod owners;
 mod personal_sweeps;
+mod repeats;
 mod request_span;
 pub(crate) mod resumed_steps;
 pub(crate) mod stacks;

@@ -20,6 +20,7 @@ use super::commands::{
 use super::context::Context;
 use super::owners::{check_limits, find_sweep, limit_time};
 use super::personal_sweeps::{check_files_are_free, check_owner};
+use super::repeats::sweep_number;
 use super::steps::{self, with_step_name};
 use crate::app::AppError;
 use crate::controllers::admission::admit;
@@ -39,7 +40,7 @@ pub(crate) async fn apply(
     let mut origins = Vec::new();
     let mut ended_first = Vec::new();
     for step in body.steps {
-        let request = Submit {
+        let mut request = Submit {
             request_id: step.request,
             name: step.name,
             spec: step.spec,
@@ -47,6 +48,7 @@ pub(crate) async fn apply(
             fixed_name: false,
             origin: step.origin,
         };
+        request.request_id = sweep_number(context, &request).await?;
         check_completed(context, &request)
             .await
             .map_err(|error| with_step_name(&request.name, error))?;

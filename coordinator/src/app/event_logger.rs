@@ -5,12 +5,12 @@ mod changes;
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::admission::hide_secrets_of;
 use bonfire_domain::cluster::SweepState;
 use bonfire_domain::leader::Action;
 use bonfire_domain::messages::command::Admission;
 use bonfire_domain::messages::effect::Effect;
 use bonfire_domain::messages::order::Order;
+use bonfire_domain::model::secrets::hide_secrets_of;
 use bonfire_domain::{Cluster, Leader, SweepId, TrialId, WorkerId};
 
 use self::attempts::AttemptLogger;

@@ -16,9 +16,10 @@ use bonfire_domain::spec::Notify;
 use bonfire_domain::view::alerts::{self, AlertDocument, UNREACHABLE};
 use tokio_util::sync::CancellationToken;
 
-use self::changes::{KnownAlerts, Workers};
+use self::changes::{KnownAlerts, Subjects};
 use self::receivers::{Receivers, Subscription};
-use super::webhooks::{FLUSH_TIMEOUT, Webhook, Webhooks};
+use super::notifications::is_of_due_message;
+use super::webhooks::{FLUSH_TIMEOUT, RECORD_TIMEOUT, Webhook, Webhooks};
 use crate::app::{App, AppError, View};
 use crate::observe::health::Health;
 use crate::replication::group::Coordinators;
@@ -31,8 +32,6 @@ pub(crate) use own_disk::watch_own_disk;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two checks of the other coordinators.
 const PEER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How long to wait for a record in the log. If it fails, the next round tries again.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The sources of a leader's alerts. Cheap to clone.
 #[derive(Clone)]
@@ -48,7 +47,7 @@ pub(crate) struct Alerts {
 /// What one round reads.
 struct Situation {
     alerts: Vec<AlertDocument>,
-    workers: Workers,
+    subjects: Subjects,
     subscriptions: Vec<Subscription>,
     recorded: receivers::Records,
     has_older_coordinator: bool,
@@ -65,7 +64,7 @@ impl Alerts {
             .into_iter()
             .collect();
         alerts.extend(self.of_fleet(view, unreachable));
-        alerts.extend(self.webhooks.failures());
+        alerts.extend(self.webhooks.failures(view.cluster));
         alerts.retain(AlertDocument::needs_person);
         alerts
     }
@@ -149,10 +148,7 @@ impl Alerts {
         notify: &Notify,
     ) -> Option<Situation> {
         let cluster = view.cluster;
-        let workers = Workers {
-            in_fleet: cluster.workers().map(|w| w.info.name.clone()).collect(),
-            of_unknown_health: alerts::workers_of_unknown_health(cluster, view.leader?),
-        };
+        let subjects = Subjects::of(cluster, view.leader?);
         let alerts = self.of_fleet(view, unreachable);
         let own_disk = own_disk::alert(&self.health, &self.address);
 
@@ -176,12 +172,14 @@ impl Alerts {
                 let webhook = Webhook {
                     notify: wanted.clone(),
                     of: sweep.name.clone(),
+                    is_of_sweep: true,
                 };
                 subscriptions.push(Subscription::of_sweep(webhook, own));
             }
         }
 
         let mut recorded = cluster.sent_alerts().clone();
+        recorded.retain(|id, _| !is_of_due_message(id));
         // A command in the data directory of a stopped fleet does not know the fleet's webhook, and
         // must not delete its records.
         if view.is_for_command && notify.is_off() {
@@ -190,7 +188,7 @@ impl Alerts {
 
         Some(Situation {
             alerts,
-            workers,
+            subjects,
             subscriptions,
             recorded,
             has_older_coordinator: view.leader?.has_older_coordinator(),
@@ -222,7 +220,7 @@ impl Rounds {
         };
 
         let now = Instant::now();
-        for change in self.logged.due(&situation.alerts, &situation.workers, now) {
+        for change in self.logged.due(&situation.alerts, &situation.subjects, now) {
             let alert = &change.alert;
             let text = &change.text;
             if alert.needs_person() && !change.has_ended {
@@ -236,7 +234,7 @@ impl Rounds {
         // Sending does not wait for the log, whose disk may be full.
         let recorded = &situation.recorded;
         self.receivers
-            .send_due(situation.subscriptions, &situation.workers, recorded, now);
+            .send_due(situation.subscriptions, &situation.subjects, recorded, now);
         let commands = self.receivers.missing_records(recorded);
         if !commands.is_empty() && !situation.has_older_coordinator {
             let _ = tokio::time::timeout(RECORD_TIMEOUT, self.app.propose_all(commands)).await;

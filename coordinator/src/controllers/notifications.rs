@@ -1,8 +1,11 @@
 //! Calls the webhook in a sweep's spec when the sweep ends, fails or has a new best trial.
 
+mod records;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use bonfire_domain::cluster::{Revision, Sweep, SweepState, TrialState};
 use bonfire_domain::{SweepId, view};
@@ -11,9 +14,14 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::webhooks::{FLUSH_TIMEOUT, Webhook, Webhooks};
+use self::records::{END_EVENTS, Records, Unsent, record_id};
+use super::webhooks::{FLUSH_TIMEOUT, RECORD_TIMEOUT, Webhook, Webhooks};
 use crate::app::{App, AppError, View};
 
+pub(super) use records::is_of_due_message;
+
+/// Time between two updates of the records, each of which reads all sweeps.
+const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause before the sweeps are read again if the main loop is busy.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -28,6 +36,8 @@ type SweepStatuses = BTreeMap<SweepId, SweepStatus>;
 struct Message {
     webhook: Webhook,
     body: Value,
+    /// Set when the message has arrived, or has been reported as not arrived.
+    is_done: Arc<AtomicBool>,
 }
 
 /// What has happened since an earlier revision of the replicated state.
@@ -35,16 +45,24 @@ struct Changes {
     revision: Revision,
     /// `None` for a deleted sweep.
     statuses: Vec<(SweepId, Option<SweepStatus>)>,
-    messages: Vec<(SweepId, Message)>,
+    messages: Vec<(SweepId, &'static str, Message)>,
+    /// The messages are left to the next real coordinator: they were due before this command.
+    is_for_later: bool,
 }
 
-/// Watches all sweeps until the coordinator stops. Events from before the call are not reported.
+/// Watches all sweeps until the coordinator stops. Of the events from before the call, only the
+/// ends with [a record](records) are reported.
 pub(crate) async fn run(app: App, webhooks: Webhooks, stop: CancellationToken) {
     let mut changes = app.changes();
     let mut last_revision = None;
     let mut is_stopping = false;
     let mut statuses = Arc::new(SweepStatuses::new());
     let deliveries = TaskTracker::new();
+    let mut unsent = Unsent::default();
+    let mut next_record = Instant::now();
+    // A former leader must not go on with messages that the next leader sends.
+    let abandon = CancellationToken::new();
+    let _abandon = abandon.clone().drop_guard();
 
     // Each sweep has its own queue, so that a slow webhook does not delay the messages of other
     // sweeps.
@@ -54,12 +72,15 @@ pub(crate) async fn run(app: App, webhooks: Webhooks, stop: CancellationToken) {
     // its sweep has ended.
     loop {
         let before = Arc::clone(&statuses);
+        let is_time_to_record = Instant::now() >= next_record;
+        // One read for both, or a sweep could end in between and lose its record.
+        let read = move |view: &View<'_>| {
+            let records = is_time_to_record.then(|| Records::read(view)).flatten();
+            (changes_since(view, last_revision, &before), records)
+        };
         // A local read, because the other coordinators may no longer answer during shutdown.
-        match app
-            .read_local(move |view| changes_since(view, last_revision, &before))
-            .await
-        {
-            Ok(update) => {
+        match app.read_local(read).await {
+            Ok((update, records)) => {
                 last_revision = Some(update.revision);
                 let statuses = Arc::make_mut(&mut statuses);
                 for (sweep, status) in update.statuses {
@@ -71,14 +92,27 @@ pub(crate) async fn run(app: App, webhooks: Webhooks, stop: CancellationToken) {
                     }
                 }
 
-                for (sweep, message) in update.messages {
+                for (sweep, event, message) in update.messages {
+                    if END_EVENTS.contains(&event) {
+                        unsent.insert(record_id(sweep, event), &message.is_done);
+                    }
+                    if update.is_for_later {
+                        continue;
+                    }
+
                     let queue = queues.entry(sweep).or_insert_with(|| {
                         let (sender, receiver) = mpsc::unbounded_channel();
-                        deliveries.spawn(deliver(webhooks.clone(), receiver));
+                        let delivery = deliver(webhooks.clone(), receiver);
+                        deliveries.spawn(abandon.clone().run_until_cancelled_owned(delivery));
                         sender
                     });
                     // Only fails if the task has panicked.
                     let _ = queue.send(message);
+                }
+
+                record(&app, &mut unsent, records).await;
+                if is_time_to_record {
+                    next_record = Instant::now() + RECORD_INTERVAL;
                 }
             }
             Err(AppError::Busy) => {
@@ -95,6 +129,7 @@ pub(crate) async fn run(app: App, webhooks: Webhooks, stop: CancellationToken) {
         is_stopping = tokio::select! {
             () = stop.cancelled() => true,
             Ok(()) = changes.changed() => false,
+            () = tokio::time::sleep_until(next_record.into()) => false,
         };
     }
 
@@ -105,6 +140,24 @@ pub(crate) async fn run(app: App, webhooks: Webhooks, stop: CancellationToken) {
         tracing::error!(
             "the webhook of a sweep has not accepted its last message, and the coordinator ends or no longer leads: check notify.url"
         );
+    }
+
+    // If a sweep has ended since the last read, its record must stay for the next leader.
+    let read = move |view: &View<'_>| {
+        let update = changes_since(view, last_revision, &statuses);
+        (update.messages, Records::read(view))
+    };
+    if let Ok((messages, records)) = app.read_local(read).await
+        && messages.is_empty()
+    {
+        record(&app, &mut unsent, records).await;
+    }
+}
+
+async fn record(app: &App, unsent: &mut Unsent, records: Option<Records>) {
+    let commands = records.map(|records| unsent.missing_records(records));
+    if let Some(commands) = commands.filter(|commands| !commands.is_empty()) {
+        let _ = tokio::time::timeout(RECORD_TIMEOUT, app.propose_all(commands)).await;
     }
 }
 
@@ -119,6 +172,7 @@ async fn deliver(webhooks: Webhooks, mut queue: mpsc::UnboundedReceiver<Message>
         messages.dedup_by(|earlier, later| is_best(earlier) && is_best(later));
         for message in messages.drain(..).rev() {
             webhooks.send(&message.webhook, message.body).await;
+            message.is_done.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -147,17 +201,20 @@ fn changes_since(
             state: sweep.state.clone(),
             best_value: sweep.best.map(|(value, _)| value),
         };
-        if last_revision.is_some() {
-            for event in events(previous.get(&sweep.id), &status).filter(|e| notify.tells(e)) {
+        let recorded = view.cluster.sent_alerts();
+        for event in events(previous.get(&sweep.id), &status).filter(|e| notify.tells(e)) {
+            if last_revision.is_some() || recorded.contains_key(&record_id(id, event)) {
                 let row = view::sweep_row(sweep, view.time.wall);
                 let message = Message {
                     webhook: Webhook {
                         notify: notify.clone(),
                         of: sweep.name.clone(),
+                        is_of_sweep: true,
                     },
                     body: body(event, &row, last_error(sweep)),
+                    is_done: Arc::default(),
                 };
-                messages.push((sweep.id, message));
+                messages.push((sweep.id, event, message));
             }
         }
         statuses.push((id, Some(status)));
@@ -167,6 +224,7 @@ fn changes_since(
         revision: view.cluster.revision(),
         statuses,
         messages,
+        is_for_later: last_revision.is_none() && view.is_for_command,
     }
 }
 
@@ -297,8 +355,16 @@ mod tests {
             let webhook = Webhook {
                 notify: notify.clone(),
                 of: "a".to_owned(),
+                is_of_sweep: true,
             };
-            queue.send(Message { webhook, body }).unwrap();
+            let is_done = Arc::default();
+            queue
+                .send(Message {
+                    webhook,
+                    body,
+                    is_done,
+                })
+                .unwrap();
         }
         drop(queue);
         deliver(Webhooks::default(), messages).await;

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
+use bonfire_domain::cluster::Cluster;
+use bonfire_domain::model::secrets::Secrets;
 use bonfire_domain::spec::Notify;
 use bonfire_domain::view::alerts::{AlertDocument, WEBHOOK_FAILING};
 use bonfire_proto::backoff::BackoffSchedule;
@@ -26,6 +28,8 @@ const FAILURE_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 const FAILURES_MAX: usize = 100;
 /// Maximum time for delivering the last messages before the coordinator ends.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a record in the log. If it fails, the next round tries again.
+pub(super) const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 const SIGNATURE_HEADER: &str = "x-bonfire-signature";
 /// Discord and Mattermost notify a whole channel of a message with one of these words.
 const MENTIONS: [&str; 4] = ["everyone", "here", "channel", "all"];
@@ -35,6 +39,8 @@ pub(crate) struct Webhook {
     pub(crate) notify: Notify,
     /// Whose webhook this is, such as `the fleet`. Reports say this, since the address is a secret.
     pub(crate) of: String,
+    /// Whether `of` is the name of a sweep.
+    pub(crate) is_of_sweep: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,12 +77,13 @@ pub(crate) struct Webhooks {
 struct Addresses {
     turns: BTreeMap<String, Weak<Turn>>,
     /// When the last message to an address has failed, and the report.
-    failures: BTreeMap<String, (Instant, String)>,
+    failures: BTreeMap<String, (Instant, AlertDocument)>,
 }
 
 impl Webhooks {
     /// Sends a message, and tries again if that may help. Reports a message that has not arrived.
     pub(crate) async fn send(&self, webhook: &Webhook, mut body: Value) -> Delivery {
+        hide_secrets(&mut body);
         if let Some(Value::String(text)) = body.get_mut("text") {
             *text = without_markup(text);
         }
@@ -103,13 +110,16 @@ impl Webhooks {
         }
     }
 
-    /// An alert for each address whose last message has not arrived.
-    pub(super) fn failures(&self) -> Vec<AlertDocument> {
+    /// An alert for each address whose last message has not arrived, unless the sweep of that
+    /// message is deleted.
+    pub(super) fn failures(&self, cluster: &Cluster) -> Vec<AlertDocument> {
         let mut addresses = self.addresses();
         let failures = &mut addresses.failures;
-        failures.retain(|_, (time, _)| time.elapsed() < FAILURE_LIFETIME);
-        let alert = |(_, text): &(_, String)| AlertDocument::new(WEBHOOK_FAILING, text.clone());
-        failures.values().map(alert).collect()
+        let exists = |name: &String| cluster.sweeps().any(|sweep| sweep.name == *name);
+        failures.retain(|_, (time, alert)| {
+            time.elapsed() < FAILURE_LIFETIME && alert.sweep.as_ref().is_none_or(exists)
+        });
+        failures.values().map(|(_, alert)| alert.clone()).collect()
     }
 
     async fn post(&self, notify: &Notify, body: Bytes) -> Result<(), Failure> {
@@ -155,7 +165,11 @@ impl Webhooks {
 
         let failures = &mut self.addresses().failures;
         if failures.len() < FAILURES_MAX || failures.contains_key(url) {
-            failures.insert(url.clone(), (Instant::now(), text));
+            let alert = AlertDocument {
+                sweep: webhook.is_of_sweep.then(|| webhook.of.clone()),
+                ..AlertDocument::new(WEBHOOK_FAILING, text)
+            };
+            failures.insert(url.clone(), (Instant::now(), alert));
         }
     }
 
@@ -203,6 +217,17 @@ impl Failure {
     }
 }
 
+/// Warns at the start if no message to the fleet's webhook can be signed. Released versions have
+/// started all the same, so this is no refusal.
+pub(crate) fn warn_of_missing_key(notify: &Notify) {
+    let name = &notify.secret;
+    if !notify.is_off() && !name.is_empty() && std::env::var(name).is_err() {
+        tracing::warn!(
+            "notify_secret names the environment variable {name}, which is not set, so the fleet's webhook gets no alerts: set the variable, and start the coordinator again"
+        );
+    }
+}
+
 /// The header has a number of seconds, or a date.
 fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
@@ -214,6 +239,21 @@ fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
             .ok()?,
     };
     Some(pause.min(RETRY_AFTER_MAX))
+}
+
+/// Hides what the log hides, in the fields that may quote an error. The other fields stay exact,
+/// because receivers act on names and states.
+fn hide_secrets(body: &mut Value) {
+    let variables = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let is_file = |value: &str| std::path::Path::new(value).exists();
+    let secrets = Secrets::of(&variables.collect(), is_file);
+
+    for field in ["text", "reason", "error"] {
+        if let Some(Value::String(text)) = body.get_mut(field) {
+            secrets.hide_in(text);
+        }
+    }
 }
 
 /// The text may quote what a program has printed. Slack reads `<!channel>` and `<URL|words>` as

@@ -68,6 +68,7 @@ pub(crate) async fn start(
     let (health, current_health) = watch::channel(Health::default());
     let nodes = peer_server.nodes();
     let own_address = nodes.addresses.get(&nodes.own_id).cloned();
+    crate::controllers::webhooks::warn_of_missing_key(&config.notify);
     tokio::spawn(watch_own_disk(
         current_health,
         own_address.unwrap_or_else(|| address.to_string()),

@@ -142,7 +142,7 @@ async fn only_repeated_requests_get_the_same_trial() {
     let mut requests = tokio::task::JoinSet::new();
 
     // Each request is sent twice, as after a lost connection.
-    for request in (0..64).chain(0..64) {
+    for request in (1..=64).chain(1..=64) {
         let fleet = coordinator.fleet.clone();
         requests.spawn(async move { (request, fleet.ask(ask(request)).await) });
     }

@@ -12,7 +12,6 @@ pub mod fit;
 pub mod leftover_checkpoints;
 mod memory;
 pub mod paths;
-mod secrets;
 #[cfg(test)]
 mod tests;
 pub mod user_limits;
@@ -32,7 +31,6 @@ use crate::validate::{
 };
 pub use data_files::{ROWS_AS_FILES, data_files_problems};
 pub use memory::describe_memory;
-pub use secrets::{hide_secrets_of, hide_values, secret_values, secret_warnings};
 
 /// Where a spec comes from. The stage decides which settings are filled in, and which problems
 /// count.
@@ -229,7 +227,7 @@ pub fn warnings_from_spec_alone(spec: &Spec) -> Vec<String> {
     let mut messages: Vec<_> = warnings(spec).iter().map(ToString::to_string).collect();
     messages.extend(argument_warnings(spec).iter().map(ToString::to_string));
     if let Some(program) = &spec.program {
-        messages.extend(secret_warnings(program, |_| false));
+        messages.extend(crate::model::secrets::secret_warnings(program, |_| false));
     }
     messages
 }

@@ -17,6 +17,7 @@ pub mod pace;
 pub mod password;
 pub mod place;
 pub mod reason;
+pub mod secrets;
 pub mod seed_comparison;
 pub mod settings;
 pub mod step_files;

@@ -3,7 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::variables::worker_variables;
+use bonfire_domain::model::secrets::{Secrets, hide_values, secret_values};
+use bonfire_domain::spec::Program;
+
+use crate::variables::{Variables, worker_variables};
 
 /// Replaces a secret.
 const REDACTED: &str = "***";
@@ -21,6 +24,25 @@ fn secret_lines(names: &[String], worker: &BTreeMap<String, String>) -> Vec<Stri
     let secrets = names.iter().filter_map(|name| worker.get(name));
     let lines = secrets.flat_map(|secret| secret.lines());
     lines.map(|line| line.trim().to_owned()).collect()
+}
+
+/// The secrets in the environment of this process.
+pub fn own_secrets() -> Secrets {
+    Secrets::of(&worker_variables(), is_file)
+}
+
+/// Hides the values of a program's variables with names such as `HF_TOKEN`, from any source.
+/// This is for the program's error, which goes to logs, documents and webhooks. It is not for all
+/// output, since a guess by the name could destroy a line with metrics.
+pub fn hide_variables(error: &mut String, program: &Program) {
+    // If a variable is missing, the program has not run.
+    if let Ok(variables) = Variables::new(program, &worker_variables(), 1) {
+        hide_values(error, &secret_values(&variables.0, is_file));
+    }
+}
+
+fn is_file(value: &str) -> bool {
+    std::path::Path::new(value).exists()
 }
 
 pub fn has_secret(text: &str, secrets: &[String]) -> bool {

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{Program, Spec};
+use bonfire_launch::secrets::hide_variables;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::machine::process::tree::kill_descendants;
 use bonfire_runtime::protocol::ends::before_uploads;
@@ -61,7 +62,7 @@ impl ProgramRunner {
         PythonPreloader::select(&mut self.preloader, trial, program, local);
         let running = start::start(trial, program, sweep, local, self.preloader.as_mut());
         let end = running.map_or_else(|end| end, end::wait);
-        let end = match end {
+        let mut end = match end {
             // The last values and checkpoints were not seen.
             AttemptEnd::Reached if !local.trial_dir.exists() => failed(
                 Failure::Io,
@@ -69,6 +70,10 @@ impl ProgramRunner {
             ),
             end => end,
         };
+        if let AttemptEnd::Failed { detail, .. } = &mut end {
+            hide_variables(detail, program);
+        }
+
         kill_descendants();
         let _ = set_pdeathsig(Signal::SIGKILL);
         // The remaining lines of the reason are already in the log.

@@ -31,6 +31,11 @@ class Receiver(HTTPServer):
         wait_until(lambda: len(self.messages) >= count, 120, details=lambda: self.messages)
         return [(m["event"], m["state"], m["worker"] or m["coordinator"] or m["sweep"]) for m in self.messages]
 
+    def heard_of_sweeps(self, count):
+        """Like `heard`, for the messages about the ends of sweeps."""
+        wait_until(lambda: len(self.messages) >= count, 120, details=lambda: self.messages)
+        return [(m["event"], m["sweep"]) for m in self.messages]
+
 
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
@@ -195,12 +200,77 @@ def test_a_blocked_pipeline_is_one_alert(lab, hook):
     with receiver() as asked:
         lab.run("sweep", "submit", write_pipeline(lab.cwd, asked.url))
         a, b, c = (sweep["sweep"] for sweep in json.loads(lab.get("/v1/sweeps")))
-        assert hook.heard(1) == asked.heard(1) == [("attention", "blocked", b)]
-        assert c in asked.messages[0]["text"] and f"bonfire sweep retry {a}" in asked.messages[0]["text"]
+        assert hook.heard(1) == asked.heard(1) == [("attention", "blocked", a)]
+        assert all(part in asked.messages[0]["text"] for part in [b, c, f"bonfire sweep retry {a}"])
+        for step in [b, c]:
+            lab.run("sweep", "pause", step)
+            assert [alert["sweep"] for alert in json.loads(lab.get("/v1/fleet"))["attention"]] == [a]
         assert lab.attention() == ["blocked"]
         lab.restart()
         lab.run("fleet", "close", "one")
         assert hook.heard(2)[1:] == [("set_aside", "closed", "one")] and len(asked.messages) == 1
+
+        for step in [c, b]:
+            lab.run("sweep", "cancel", step)
+        assert hook.heard(3)[2:] == [("resolved", "blocked", a)]
+        assert hook.messages[2]["text"] == f"{a} was not mended, but no step waits for it any longer"
+
+
+def submit(lab, url, events, *command):
+    return lab.run("sweep", "submit", f"--set=notify={{url: '{url}', on: [{events}]}}", "--", *command).strip()
+
+
+def test_the_end_of_a_sweep_that_has_not_arrived_is_sent_once_by_the_next_leader(lab):
+    lab.start_worker("one")
+    with receiver() as asked:
+        asked.responses += [(204, {}), (503, {"Retry-After": "600"})]
+        first = submit(lab, asked.url, "failed, ended", "false")
+        wait_until(lambda: len(asked.times) == 2, details=lab.logs)
+        lab.restart()
+        assert asked.heard_of_sweeps(2) == [("failed", first), ("ended", first)]
+
+        lab.restart()
+        second = submit(lab, asked.url, "ended", "true")
+        assert asked.heard_of_sweeps(3)[2:] == [("ended", second)]
+
+
+def test_a_failing_webhook_names_its_sweep_and_ends_with_that_sweep(lab):
+    with receiver() as asked:
+        asked.responses.append((404, {}))
+        name = submit(lab, asked.url, "ended", "true")
+        lab.run("sweep", "cancel", name)
+        wait_until(lambda: "webhook-failing" in lab.get("/v1/fleet"))
+        assert [alert["sweep"] for alert in json.loads(lab.get("/v1/fleet"))["attention"]] == [name]
+        lab.run("sweep", "delete", name)
+        assert lab.attention() == []
+
+
+def test_a_worker_that_stops_unheard_says_how_to_end_its_alert(lab, hook):
+    lab.start_worker("one")
+    lab.end("coordinator")
+    lab.end("one")
+    assert "bonfire fleet remove one" in lab.log_of("one").read_text()
+    lab.start()
+    assert hook.heard(1) == [("attention", "lost", "one")]
+    assert "was stopped while no coordinator answered" in hook.messages[0]["reason"]
+
+
+def test_a_worker_that_returns_with_another_default_name_is_not_called_removed(lab, hook):
+    words = lab.worker_words(lab.folder / "one", lab.address)
+    lab.spawn("one", *words)
+    wait_until(lambda: "ready" in lab.states().values(), details=lab.logs)
+    lab.end("one", kill=True)
+    [(_, _, earlier)] = hook.heard(1)
+    lab.spawn("one", *words)
+    assert hook.heard(2)[1:] == [("resolved", "lost", earlier)]
+    [name] = lab.states()
+    assert hook.messages[1]["text"] == f"{earlier} is no longer lost: its machine now runs {name}"
+
+
+def test_a_missing_key_for_the_signature_is_a_warning_at_the_start(lab, hook):
+    (lab.folder / "fleet.toml").write_text(f'notify = "{hook.url}"\nnotify_secret = "UNSET_NAME"\n')
+    lab.restart()
+    wait_until(lambda: "variable UNSET_NAME, which is not set" in lab.logs(), details=lab.logs)
 
 
 def test_run_sends_the_alert_before_it_ends_and_says_if_that_is_refused(tmp_path):
@@ -223,6 +293,9 @@ def test_the_full_disk_of_a_worker_is_told(lab, hook):
     fill(filler)
     assert hook.heard(1) == [("attention", "disk-full", "one")]
     assert lab.attention() == ["disk-full"]
+    with receiver() as asked:
+        submit(lab, asked.url, "attention", "true")
+        assert asked.heard(1) == [("attention", "disk-full", "one")]
     filler.unlink()
 
 

@@ -26,6 +26,15 @@ search:
   limit: { trials: 1 }
   parameters: { optimizer.lr: { values: [0.1, 0.2] } }
 """
+EXTERNAL = """kind: sweep
+version: 1
+name: asked
+trials: external
+search:
+  objective: { metric: loss, goal: minimize }
+  limit: { trials: 20 }
+  parameters: { x: { min: 0.0, max: 1.0 } }
+"""
 PRELUDE = """
 import json, os, sys, grpc, bonfire_pb2 as pb, bonfire_pb2_grpc
 class Token(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInterceptor, grpc.StreamStreamClientInterceptor):
@@ -109,6 +118,35 @@ result = [written, completed, forks]"""
     client.fleet.run("dataset", "add", ROOT / "configs/data/digits.csv")
     for names in client.evaluate(code, SPEC, MODEL):
         assert len(set(names)) == 3 and names[2] == names[3], names
+
+
+def test_a_number_repeats_only_the_same_request_of_the_same_user(client, tmp_path):
+    created = [client.fleet.binary, "token", "create", "ann", "--role", "user", "--data", client.fleet.data]
+    (tmp_path / "token").write_text(client.fleet.execute(created).stdout.split()[0])
+    client.fleet.run("dataset", "add", ROOT / "configs/data/digits.csv")
+    setup = """
+result = [control.Submit(pb.SubmitRequest(spec_json=spec)).name for spec in sys.argv[1:]]
+for document in control.Watch(pb.GetRequest(path=f"/v1/sweeps/{result[0]}/summary")):
+    if json.loads(document.json)["state"] != "running":
+        break"""
+    sweeps = client.evaluate(setup, MODEL.replace("trials: 1", "trials: 2"), EXTERNAL)
+
+    code = """
+parent, external = sys.argv[1:]
+stored = control.Get(pb.GetRequest(path=f"/v1/sweeps/{external}/spec")).json.decode()
+result = [
+    *(control.Submit(pb.SubmitRequest(spec_json=stored, name=name, request=5)).name for name in "ab"),
+    *(control.Fork(pb.ForkRequest(trial=f"{parent}/{n}", epochs=2, request=5)).name for n in [0, 1]),
+    *(json.loads(control.Ask(pb.AskRequest(sweep=external, request=n)).json)["trial"] for n in [5, 0, 0]),
+]"""
+    first, repeated = (client.evaluate(code, *sweeps) for _ in range(2))
+    assert first[:5] == repeated[:5]
+    others = client.evaluate(code, *sweeps, token=tmp_path / "token")
+    new = first + repeated[5:] + others
+    assert all(new) and len(set(new)) == len(new), new
+
+    asks = [client.fleet.json("trial", "ask", sweeps[1], "--request", "0")["trial"] for _ in range(2)]
+    assert asks[0] and asks[0] == asks[1]
 
 
 def test_reflection_describes_the_calls_to_a_reader(client, tmp_path):

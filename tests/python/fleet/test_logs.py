@@ -4,7 +4,9 @@ import json
 import os
 import re
 import subprocess
+import threading
 from datetime import UTC, datetime, timedelta
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
@@ -139,6 +141,63 @@ def test_the_trace_of_a_fleet_has_no_secret(tmp_path):
         assert [line for line in logs.splitlines() if secret in line] == []
 
 
+@pytest.fixture
+def webhook():
+    """The address of a receiver, and the messages that it has got."""
+    messages = []
+
+    class Receiver(BaseHTTPRequestHandler):
+        def do_POST(self):
+            messages.append(self.rfile.read(int(self.headers["content-length"])).decode())
+            self.send_response(204)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Receiver) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}/hook", messages
+        server.shutdown()
+
+
+def test_secrets_of_shells_and_workers_reach_no_log_and_no_webhook(fleet, webhook):
+    url, messages = webhook
+    (fleet.folder / "c.toml").write_text(f'notify = "{url}"')
+    fleet.start_coordinator("--config", fleet.folder / "c.toml")
+    start_worker(fleet, "worker", "--shared", fleet.folder)
+    # The reason has only the end of the output, which here begins within the secret.
+    check = 'echo "$OWN_KEY is refused"; exit 1'
+    start_worker(fleet, "broken", "--check", check, environment=QUIET | {"OWN_KEY": "PLANTED-" * 100})
+
+    script = 'echo "Error: $HF_TOKEN $DB_PW postgres://a:PLANTED@db/x https://s3/a?sig=PLANTED is wrong" >&2; exit 1'
+    spec = write_spec(fleet, "leaks", command=["sh", "-c", script], env=["DB_PW"], notify={"url": url})
+    fleet.environment = QUIET | {"HF_TOKEN": "PLANTED-shell", "DB_PW": "PLANTED-env"}
+    fleet.run("sweep", "submit", spec, "--here")
+    for text in ["Error: *** *** postgres://a:***@db/x https://s3/a?*** is wrong", "*** is refused"]:
+        wait_until(lambda text=text: text in str(messages) and text in fleet.logs(), 60, details=fleet.logs)
+
+    attention = json.dumps(fleet.json("fleet", "list"))
+    assert "*** is refused" in attention
+    assert "PLANTED" not in fleet.logs() + str(messages) + attention
+
+
+@pytest.mark.parametrize("command", ["coordinator", "worker"])
+def test_a_syntax_error_in_a_configuration_quotes_no_value(fleet, command):
+    (fleet.folder / "c.toml").write_text('\nnotify = "https://chat.invalid/PLANTED\n')
+    done = fleet.execute([fleet.binary, command, "--config", str(fleet.folder / "c.toml")], QUIET)
+    assert re.search(r"line 2, column \d+: notify: ", done.stderr) and "PLANTED" not in done.stderr, done.stderr
+
+
+def test_deletions_and_revocations_are_logged(fleet):
+    fleet.start_coordinator("-o", "jsonl")
+    fleet.token = fleet.json("token", "create", "ann", "--role", "user", "--data", fleet.data)["token"]
+    sweep = fleet.json("sweep", "submit", write_spec(fleet, "victim", **NOOP))["sweep"]
+    fleet.run("sweep", "cancel", "last")
+    fleet.run("sweep", "delete", "last")
+    wait_until(lambda: records(fleet, "coordinator", sweep=sweep, change="deleted", user="ann"), details=fleet.logs)
+
+    fleet.run("token", "revoke", "ann", "--data", fleet.data)
+    wait_until(lambda: [one for one in records(fleet, "coordinator", user="ann") if "is revoked" in one["text"]])
+
+
 def test_the_trace_of_several_coordinators_has_no_secret(tmp_path, monkeypatch):
     monkeypatch.setenv("BONFIRE_LOG", "trace")
     with coordinators(tmp_path) as three:
@@ -206,6 +265,8 @@ def test_a_log_that_nobody_reads_blocks_no_fleet(fleet, form):
         ({"RUST_LOG": "debug", "BONFIRE_LOG": "error"}, set()),
         ({"RUST_LOG": "myapp=debug"}, {"INFO"}),
         ({"BONFIRE_LOG": "bonfire=loud"}, {"INFO"}),
+        ({"BONFIRE_LOG": "loud"}, {"INFO"}),
+        ({"BONFIRE_LOG": "WARNING, bonfire=debug"}, {"INFO", "DEBUG"}),
     ],
 )
 def test_variables_set_the_level(fleet, variables, levels):
@@ -213,7 +274,7 @@ def test_variables_set_the_level(fleet, variables, levels):
     fleet.run("sweep", "list")
     fleet.end("coordinator")
     assert set(LINE.findall(fleet.logs())) - {"WARN"} == levels
-    assert ("BONFIRE_LOG is ignored" in fleet.logs()) == ("bonfire=loud" in variables.values())
+    assert ("BONFIRE_LOG is ignored" in fleet.logs()) == ("loud" in variables.get("BONFIRE_LOG", ""))
 
 
 def test_run_logs_nothing_by_default(fleet):

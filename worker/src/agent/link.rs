@@ -8,6 +8,7 @@ pub mod event_queue;
 pub mod reports;
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bonfire_domain::AttemptId;
 use bonfire_domain::messages::order::{Order, WorkerEvent, WorkerStatus};
@@ -52,6 +53,8 @@ pub struct Upstream {
 
 /// The agent's side of the control stream.
 pub struct Link {
+    /// The worker's name.
+    name: String,
     outgoing: mpsc::Sender<FromWorker>,
     pub events: mpsc::Receiver<LinkEvent>,
     pub upstream: watch::Receiver<Option<Upstream>>,
@@ -75,6 +78,7 @@ impl Link {
         let (event_sender, events) = mpsc::channel(QUEUE_MAX);
         let (upstream_sender, upstream) = watch::channel(None);
         let status = Arc::new(Mutex::new(status));
+        let name = info.name.clone();
         let task = ControlTask {
             addresses,
             token,
@@ -87,6 +91,7 @@ impl Link {
 
         let task = AbortOnDropHandle::new(tokio::spawn(task.run(to_send).in_current_span()));
         Link {
+            name,
             outgoing,
             events,
             upstream,
@@ -123,17 +128,24 @@ impl Link {
         tokio::spawn(async move { outgoing.send(FromWorker::Stacks(reply.await)).await.is_ok() });
     }
 
-    /// Tells the coordinator that the worker is leaving.
-    pub async fn leave(self) {
+    /// Tells the coordinator that the worker is leaving, or warns if no coordinator answers.
+    pub async fn leave(self, timeout: Duration) {
+        let has_joined = self.upstream.borrow().is_some();
         let Link {
             outgoing,
             mut events,
+            name,
             ..
         } = self;
         let _ = outgoing.try_send(FromWorker::Goodbye);
         drop(outgoing);
         // The task ends when everything is sent and the coordinator has closed the stream.
-        while events.recv().await.is_some() {}
+        let end = async { while events.recv().await.is_some() {} };
+        if tokio::time::timeout(timeout, end).await.is_err() && has_joined {
+            tracing::warn!(
+                "no coordinator has confirmed that this worker stops, so the fleet may report the worker as lost. To end that alert, start the worker again, or use bonfire fleet remove {name}"
+            );
+        }
     }
 }
 

@@ -520,8 +520,7 @@ impl Agent {
     /// Disconnects and ends all processes.
     async fn shut_down(self) {
         self.health.stop();
-        // If this times out, the coordinator sees the stream end.
-        let _ = tokio::time::timeout(DISCONNECT_TIMEOUT, self.link.leave()).await;
+        self.link.leave(DISCONNECT_TIMEOUT).await;
         drop(self.supervisors);
         for task in self.slot_tasks {
             if let Err(error) = task.await {

@@ -5,12 +5,12 @@ use std::fmt::{self, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bonfire_domain::WallMs;
+use bonfire_domain::model::secrets::Secrets;
 use bonfire_domain::model::time::time_text;
 use serde_json::Value;
 use tracing::Level;
 use tracing::field::{Field, Visit};
 
-use super::secrets::Secrets;
 use crate::output::message::{MessageKind, Passwords, for_programs};
 
 /// Characters at which some readers end a line, and which JSON does not escape.

@@ -232,7 +232,26 @@ impl Tokens {
         // Each open stream wakes up on a send, so the tokens are only sent if they have changed.
         let current = ValidTokens::new(fleet, &files.named, now);
         if *valid.borrow() != current {
+            log_ended_tokens(&valid.borrow(), &files.named, now);
             valid.send_replace(current);
+        }
+    }
+}
+
+/// Logs the tokens that were valid `before`, and no longer are.
+fn log_ended_tokens(before: &ValidTokens, tokens: &[NamedToken], now: WallMs) {
+    for (digest, holder) in &before.named {
+        let TokenHolder::Named(user, _) = holder else {
+            continue;
+        };
+
+        // No parent, because another user's request may have triggered the check.
+        match tokens.iter().find(|token| token.digest == *digest) {
+            Some(token) if token.is_valid(now) => {}
+            Some(token) if token.revoked.is_none() => {
+                tracing::info!(parent: None, user, "a token has expired");
+            }
+            _ => tracing::info!(parent: None, user, "a token is revoked"),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bonfire_proto::pb;
 use bonfire_proto::pb::control_server::Control;
-use bonfire_proto::wire::{Action, Document, Submit};
+use bonfire_proto::wire::{Action, Ask, Document, Submit};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -17,7 +17,7 @@ use crate::access::caller::{CALLER, current};
 use crate::api::context::Context;
 use crate::api::documents::{self, DocumentError, StreamedDocument};
 use crate::api::http::submit::submit_written;
-use crate::api::{asks, changes, commands, cordons};
+use crate::api::{asks, changes, commands, cordons, repeats};
 
 /// Minimum time between two versions of a watched document.
 const WATCH_PAUSE_MIN: Duration = Duration::from_millis(250);
@@ -136,7 +136,8 @@ impl Control for ControlService {
         &self,
         request: Request<pb::AskRequest>,
     ) -> Result<Response<pb::Document>, Status> {
-        let request = request.into_inner().try_into()?;
+        let mut request: Ask = request.into_inner().try_into()?;
+        request.request_id = request.request_id.and_then(repeats::if_set);
         json_response(&asks::ask(&self.context, request).await?)
     }
 

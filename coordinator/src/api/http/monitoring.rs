@@ -254,7 +254,12 @@ fn send(context: &Context, deployment: &Deployment, body: Value) {
     if !notify.is_off() {
         let of = format!("the deployment {}", deployment.name);
         let webhooks = context.alerts.webhooks.clone();
-        tokio::spawn(async move { webhooks.send(&Webhook { notify, of }, body).await });
+        let webhook = Webhook {
+            notify,
+            of,
+            is_of_sweep: false,
+        };
+        tokio::spawn(async move { webhooks.send(&webhook, body).await });
     }
 }
 

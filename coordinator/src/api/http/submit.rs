@@ -29,10 +29,10 @@ use self::archive::Archive;
 use super::asks::command_error;
 use super::blobs::{self, BlobState, UploadOutcome, UploadQuery, next_chunk};
 use super::{error_response, stored_blobs};
-use crate::access::caller::caller;
-use crate::api::commands::{self, CommandError, no_random_bytes};
+use crate::api::commands::{self, CommandError};
 use crate::api::context::Context;
 use crate::api::documents::fleet_document;
+use crate::api::repeats::{if_set, stored_number};
 use crate::app::AppError;
 use crate::controllers::admission::admit;
 
@@ -119,7 +119,7 @@ async fn submit(
     }
 
     let submission = receive(context, options.spec, body).await?;
-    let request_id = request_id(options.request.as_deref(), &submission.spec)?;
+    let request_id = stored_number(options.request.as_deref(), &submission.spec.canonical())?;
     create(context, submission, request_id, CallOptions::default()).await
 }
 
@@ -137,8 +137,8 @@ pub(crate) async fn submit_written(
         submission.spec.name = call.name;
     }
 
-    let key = (call.request_id != 0).then(|| call.request_id.to_string());
-    let request_id = request_id(key.as_deref(), &submission.spec)?;
+    let key = if_set(call.request_id).map(|number| number.to_string());
+    let request_id = stored_number(key.as_deref(), &submission.spec.canonical())?;
     let options = CallOptions {
         dataset: call.dataset,
         fixed_name: call.fixed_name,
@@ -279,17 +279,6 @@ fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Submission, SubmitEr
         problems,
         notices,
     })
-}
-
-/// The id by which a repeated request is recognised. The id also depends on the caller and the
-/// whole spec, so a key that is reused for something else never returns the wrong sweep.
-fn request_id(request: Option<&str>, spec: &Spec) -> Result<u64, CommandError> {
-    let Some(request) = request else {
-        return getrandom::u64().map_err(no_random_bytes);
-    };
-    let identity = serde_json::json!([request, caller(), spec.canonical()]).to_string();
-    let digest = Digest::of(identity.as_bytes());
-    Ok(u64::from_le_bytes(std::array::from_fn(|i| digest.0[i])))
 }
 
 /// Resolves the datasets that a spec names, and admits the spec. Also returns the dataset version

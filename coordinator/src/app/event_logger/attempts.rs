@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bonfire_domain::admission::hide_secrets_of;
 use bonfire_domain::cluster::{AttemptRecord, Sweep, Trial, TrialState};
 use bonfire_domain::messages::command::Command;
 use bonfire_domain::messages::order::WorkerEvent;
 use bonfire_domain::model::fault::{AttemptEnd, LostCause, SAVED_NOTHING};
+use bonfire_domain::model::secrets::hide_secrets_of;
 use bonfire_domain::{Attempt, AttemptId, Cluster, Leader, SlotId, TrialId, WorkerId};
 use tracing::Span;
 

@@ -1,7 +1,7 @@
 //! Logs who asks for which change of a sweep or a trial.
 
 use bonfire_domain::cluster::audit_entry_of;
-use bonfire_domain::messages::command::Command;
+use bonfire_domain::messages::command::{Command, SweepAction};
 use bonfire_domain::{Cluster, SweepId};
 use tracing::Span;
 
@@ -21,11 +21,21 @@ impl RequestedChange {
             return RequestedChange::of(command);
         }
 
-        let (sweep, what, _) = audit_entry_of(command)?;
-        let what = match command {
+        let (sweep, what) = match command {
+            // A deleted sweep has no audit log, and so no entry for its deletion.
+            Command::ControlSweep {
+                sweep,
+                action: SweepAction::Delete,
+                ..
+            } => (*sweep, "deleted".to_owned()),
             // The description of an edit quotes the spec, which may have secrets in `env`.
-            Command::EditSweep { .. } | Command::ContinueSweep { .. } => "edited".to_owned(),
-            _ => what,
+            Command::EditSweep { sweep, .. } | Command::ContinueSweep { sweep, .. } => {
+                (*sweep, "edited".to_owned())
+            }
+            _ => {
+                let (sweep, what, _) = audit_entry_of(command)?;
+                (sweep?, what)
+            }
         };
         let trial = match command {
             Command::ControlTrial { trial, .. }
@@ -37,7 +47,7 @@ impl RequestedChange {
         };
 
         Some(RequestedChange {
-            sweep: sweep?,
+            sweep,
             trial,
             what,
             request: Span::current(),

@@ -3,7 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use bonfire_domain::view::alerts::{AlertDocument, BLOCKED, DISK_FULL, LOST, UNREACHABLE};
+use bonfire_domain::cluster::{Cluster, Sweep, SweepState};
+use bonfire_domain::leader::Leader;
+use bonfire_domain::model::hold::machine_of;
+use bonfire_domain::view::alerts::{
+    AlertDocument, BLOCKED, DISK_FULL, LOST, UNREACHABLE, workers_of_unknown_health,
+};
 use serde_json::{Value, json};
 
 /// A shorter silence is a restart or a hiccup of the network, and needs nobody.
@@ -11,11 +16,51 @@ const SILENCE_MIN: Duration = Duration::from_secs(120);
 /// A trouble that tends to come and go has ended only after this time without it.
 const RECOVERY_MIN: Duration = Duration::from_secs(60);
 
-/// The names of workers.
+/// The names of the workers and sweeps that alerts may be about.
 #[derive(Default)]
-pub(super) struct Workers {
-    pub(super) in_fleet: BTreeSet<String>,
-    pub(super) of_unknown_health: BTreeSet<String>,
+pub(super) struct Subjects {
+    in_fleet: BTreeSet<String>,
+    of_unknown_health: BTreeSet<String>,
+    /// For each host, its newest worker with a default name.
+    by_host: BTreeMap<String, String>,
+    /// The sweeps that are open, and the steps that have succeeded.
+    sound_steps: BTreeSet<String>,
+}
+
+impl Subjects {
+    pub(super) fn of(cluster: &Cluster, leader: &Leader) -> Subjects {
+        let mut workers: Vec<_> = cluster.workers().collect();
+        workers.sort_by_key(|worker| worker.joined);
+        let infos = workers.iter().map(|worker| &worker.info);
+        let with_default_name = infos.clone().filter(|info| machine_of(info) != info.name);
+
+        let is_sound = |sweep: &&Sweep| {
+            let mut related = sweep.predecessors().chain(sweep.downstream_steps());
+            let has_succeeded = sweep.state == SweepState::Completed;
+            !sweep.state.is_terminal() || (has_succeeded && related.next().is_some())
+        };
+        let sound = cluster.sweeps().filter(is_sound);
+
+        Subjects {
+            in_fleet: infos.map(|info| info.name.clone()).collect(),
+            of_unknown_health: workers_of_unknown_health(cluster, leader),
+            by_host: with_default_name
+                .map(|info| (machine_of(info).to_owned(), info.name.clone()))
+                .collect(),
+            sound_steps: sound.map(|sweep| sweep.name.clone()).collect(),
+        }
+    }
+
+    /// A default name is the host and four digits, which change at each start.
+    fn on_host_of(&self, name: &str) -> Option<&String> {
+        let (host, digits) = name.rsplit_once('-')?;
+        let is_default = digits.len() == 4 && digits.bytes().all(|byte| byte.is_ascii_digit());
+        if is_default {
+            self.by_host.get(host)
+        } else {
+            None
+        }
+    }
 }
 
 /// The beginning or the end of an alert.
@@ -55,7 +100,7 @@ impl KnownAlerts {
     pub(super) fn due(
         &mut self,
         current: &[AlertDocument],
-        workers: &Workers,
+        subjects: &Subjects,
         now: Instant,
     ) -> Vec<Change> {
         let current: BTreeMap<String, &AlertDocument> =
@@ -71,18 +116,18 @@ impl KnownAlerts {
         let mut obsolete = Vec::new();
         for (key, alert) in &self.alerts {
             // A worker that has not reported to a new leader yet may still have its trouble.
-            let is_unsure = |name| alert.state != LOST && workers.of_unknown_health.contains(name);
+            let is_unsure = |name| alert.state != LOST && subjects.of_unknown_health.contains(name);
             if current.contains_key(key) || alert.worker.as_ref().is_some_and(is_unsure) {
                 continue;
             }
 
-            if is_obsolete(alert, &current, workers) {
+            if is_obsolete(alert, &current, subjects) {
                 obsolete.push(key.clone());
             } else if has_lasted(key, end_delay(alert)) {
                 changes.push(Change {
                     alert: alert.clone(),
                     has_ended: true,
-                    text: end_text(alert, workers),
+                    text: end_text(alert, subjects),
                 });
             }
         }
@@ -118,9 +163,9 @@ impl KnownAlerts {
 fn is_obsolete(
     alert: &AlertDocument,
     current: &BTreeMap<String, &AlertDocument>,
-    workers: &Workers,
+    subjects: &Subjects,
 ) -> bool {
-    let has_left = |name| alert.state != LOST && !workers.in_fleet.contains(name);
+    let has_left = |name| alert.state != LOST && !subjects.in_fleet.contains(name);
     let takes_its_place = |other: &&AlertDocument| {
         other.subject() == alert.subject() && other.is_hold() == alert.is_hold()
     };
@@ -141,17 +186,23 @@ fn end_delay(alert: &AlertDocument) -> Duration {
     }
 }
 
-fn end_text(alert: &AlertDocument, workers: &Workers) -> String {
+fn end_text(alert: &AlertDocument, subjects: &Subjects) -> String {
     let name = match (&alert.worker, &alert.coordinator) {
         (Some(worker), _) => worker.clone(),
         (None, Some(address)) => format!("the coordinator {address}"),
         (None, None) => alert.sweep.clone().unwrap_or_default(),
     };
     match (alert.state.as_str(), &alert.device) {
-        (LOST, _) if workers.in_fleet.contains(&name) => format!("{name} is back"),
-        (LOST, _) => format!("{name} was removed, or another worker has taken its place"),
+        (LOST, _) if subjects.in_fleet.contains(&name) => format!("{name} is back"),
+        (LOST, _) => match subjects.on_host_of(&name) {
+            Some(worker) => format!("{name} is no longer lost: its machine now runs {worker}"),
+            None => format!("{name} was removed, or has come back under another name"),
+        },
         (DISK_FULL, _) => format!("the disk of {name} is no longer full"),
-        (BLOCKED, _) => format!("the pipeline with {name} is no longer blocked"),
+        (BLOCKED, _) if subjects.sound_steps.contains(&name) => {
+            format!("{name} no longer blocks its pipeline")
+        }
+        (BLOCKED, _) => format!("{name} was not mended, but no step waits for it any longer"),
         ("no-driver", _) => format!("the GPU driver of {name} works again"),
         ("no-engine", _) => format!("{name} can run containers again"),
         _ if alert.worker.is_none() && alert.sweep.is_some() => {
@@ -174,9 +225,10 @@ mod tests {
         let mut known = KnownAlerts::default();
         for &(second, state, contact, expected) in steps {
             let names = |has_m: bool| has_m.then(|| "m".to_owned()).into_iter().collect();
-            let workers = Workers {
+            let subjects = Subjects {
                 in_fleet: names(contact != "gone"),
                 of_unknown_health: names(contact == "silent"),
+                ..Subjects::default()
             };
             let alert = AlertDocument {
                 worker: Some("m".to_owned()),
@@ -189,7 +241,7 @@ mod tests {
             };
 
             let mut messages = Vec::new();
-            for change in known.due(&current, &workers, start + Duration::from_secs(second)) {
+            for change in known.due(&current, &subjects, start + Duration::from_secs(second)) {
                 let body = change.body();
                 messages.push(format!("{} {}", body["event"], body["text"]).replace('"', ""));
                 known.apply(change);

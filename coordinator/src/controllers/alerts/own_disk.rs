@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::POLL_INTERVAL;
-use super::changes::Workers;
+use super::changes::Subjects;
 use super::receivers::{Receivers, Records, Subscription};
 use crate::controllers::webhooks::Webhooks;
 use crate::observe::health::Health;
@@ -45,7 +45,7 @@ pub(crate) async fn watch_own_disk(
         let subscriptions = vec![Subscription::of_fleet(&notify, alerts)];
         receivers.send_due(
             subscriptions,
-            &Workers::default(),
+            &Subjects::default(),
             &Records::new(),
             Instant::now(),
         );

@@ -10,7 +10,7 @@ use bonfire_domain::spec::Notify;
 use bonfire_domain::view::alerts::AlertDocument;
 use tokio::task::JoinSet;
 
-use super::changes::{Change, KnownAlerts, Workers};
+use super::changes::{Change, KnownAlerts, Subjects};
 use crate::controllers::webhooks::{Delivery, Webhook, Webhooks};
 
 /// The pause after all attempts to deliver a message have failed.
@@ -53,6 +53,7 @@ impl Subscription {
             webhook: Webhook {
                 notify: notify.clone(),
                 of: "the fleet".to_owned(),
+                is_of_sweep: false,
             },
             alerts,
         }
@@ -88,7 +89,7 @@ impl Receivers {
     pub(super) fn send_due(
         &mut self,
         subscriptions: Vec<Subscription>,
-        workers: &Workers,
+        subjects: &Subjects,
         recorded: &Records,
         now: Instant,
     ) {
@@ -106,7 +107,7 @@ impl Receivers {
             let entry = self.by_id.entry(id.clone());
             let receiver = entry.or_insert_with(|| Receiver::from_records(&id, recorded));
             let hears_ends = id.starts_with(FLEET_PREFIX);
-            let Some(change) = receiver.next_change(&alerts, workers, hears_ends, now) else {
+            let Some(change) = receiver.next_change(&alerts, subjects, hears_ends, now) else {
                 continue;
             };
 
@@ -188,13 +189,13 @@ impl Receiver {
     fn next_change(
         &mut self,
         alerts: &[AlertDocument],
-        workers: &Workers,
+        subjects: &Subjects,
         hears_ends: bool,
         now: Instant,
     ) -> Option<Change> {
         self.refused
             .retain(|key| self.known.alerts.contains_key(key));
-        let changes = self.known.due(alerts, workers, now);
+        let changes = self.known.due(alerts, subjects, now);
         if self.is_sending || self.paused_until.is_some_and(|end| now < end) {
             return None;
         }

@@ -5,8 +5,8 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::admission::paths::script_of;
-use bonfire_domain::admission::secret_warnings;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::model::secrets::secret_warnings;
 use bonfire_domain::model::settings::PROJECT_FOLDER;
 use bonfire_domain::spec::{Problem, Program};
 use bonfire_domain::view::FleetDocument;

@@ -440,6 +440,7 @@ pub enum Command {
     /// Another process has taken the place of a lost worker, or an operator has removed the worker.
     ForgetLoss { worker: WorkerId },
     /// Records that a webhook knows an alert, so that no later leader sends the alert again.
+    /// With an empty document: that the message about the end of a sweep is still due.
     RecordAlert {
         id: crate::model::alert::SentAlertId,
         /// The alert's document as JSON. `None` removes the record.

@@ -14,7 +14,8 @@ pub struct LostWorker {
     pub at: WallMs,
 }
 
-/// Identifies an alert that a webhook has accepted.
+/// Identifies an alert that a webhook has accepted. The receiver `sweep-ID`, with an event as the
+/// key, instead identifies a message about the end of that sweep which is still due.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SentAlertId {

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{HoldDocument, notable_holds, steps};
-use crate::cluster::{Cluster, Sweep, SweepState, list_names};
+use super::steps::blockages;
+use super::{HoldDocument, notable_holds};
+use crate::cluster::{Cluster, Sweep, SweepState, WorkerState, list_names};
 use crate::id::SweepId;
 use crate::leader::Leader;
 use crate::model::hold::HoldKind;
@@ -116,9 +117,10 @@ impl AlertDocument {
 pub fn alerts(cluster: &Cluster, leader: &Leader) -> Vec<AlertDocument> {
     let is_open = |sweep: &&Sweep| matches!(sweep.state, SweepState::Running | SweepState::Paused);
     let open: Vec<&Sweep> = cluster.sweeps().filter(is_open).collect();
+    let without_worker = without_usable_worker(cluster, leader, &open);
 
-    let mut alerts = dead_machines(cluster, &open);
-    alerts.extend(worker_troubles(cluster, leader));
+    let mut alerts = dead_machines(cluster, &without_worker);
+    alerts.extend(worker_troubles(cluster, leader, &without_worker));
     let holds = notable_holds(cluster, leader).into_iter();
     alerts.extend(holds.map(|((worker, ..), hold)| AlertDocument::of_hold(worker, hold)));
     alerts.extend(open.iter().filter_map(|sweep| paused_job(sweep)));
@@ -139,22 +141,32 @@ pub fn workers_of_unknown_health(cluster: &Cluster, leader: &Leader) -> BTreeSet
     names
 }
 
-fn dead_machines(cluster: &Cluster, open: &[&Sweep]) -> Vec<AlertDocument> {
-    if cluster.lost_workers().is_empty() {
+fn fits(sweep: &Sweep, worker: &WorkerInfo) -> bool {
+    check_fit(&sweep.spec, &worker.labels, worker.memory, &worker.slots).is_ok()
+}
+
+/// The waiting sweeps that fit no worker of the fleet, except for workers with a full disk.
+fn without_usable_worker<'a>(
+    cluster: &Cluster,
+    leader: &Leader,
+    open: &[&'a Sweep],
+) -> Vec<&'a Sweep> {
+    let has_space = |worker: &&WorkerState| leader.why_disk_full(cluster, worker.id()).is_none();
+    let usable: Vec<&WorkerState> = cluster.workers().filter(has_space).collect();
+    if cluster.lost_workers().is_empty() && usable.len() == cluster.workers().count() {
         return Vec::new();
     }
 
-    let fits = |sweep: &Sweep, worker: &WorkerInfo| {
-        check_fit(&sweep.spec, &worker.labels, worker.memory, &worker.slots).is_ok()
-    };
     // Fitting is slow in a long queue, and only a sweep's own webhook needs the result.
-    let lacks_worker = |sweep: &&&Sweep| {
+    let lacks_worker = |sweep: &&Sweep| {
         sweep.spec.tracking.notify.tells("attention")
             && sweep.waits_for_workers()
-            && !cluster.workers().any(|worker| fits(sweep, &worker.info))
+            && !usable.iter().any(|worker| fits(sweep, &worker.info))
     };
-    let without_worker: Vec<&Sweep> = open.iter().filter(lacks_worker).copied().collect();
+    open.iter().copied().filter(lacks_worker).collect()
+}
 
+fn dead_machines(cluster: &Cluster, without_worker: &[&Sweep]) -> Vec<AlertDocument> {
     let mut alerts = Vec::new();
     for lost in cluster.lost_workers() {
         let name = &lost.info.name;
@@ -171,14 +183,20 @@ fn dead_machines(cluster: &Cluster, open: &[&Sweep]) -> Vec<AlertDocument> {
     alerts
 }
 
-fn worker_troubles(cluster: &Cluster, leader: &Leader) -> Vec<AlertDocument> {
+fn worker_troubles(
+    cluster: &Cluster,
+    leader: &Leader,
+    without_worker: &[&Sweep],
+) -> Vec<AlertDocument> {
     let mut alerts = Vec::new();
     for worker in cluster.workers() {
         if let Some(reason) = leader.why_silent(cluster, worker.id()) {
             alerts.push(AlertDocument::of_worker(UNREACHABLE, &worker.info, reason));
         } else if let Some(reason) = leader.why_disk_full(cluster, worker.id()) {
+            let running = worker.attempts().map(|(_, id)| id.trial.sweep);
+            let waiting = without_worker.iter().filter(|s| fits(s, &worker.info));
             alerts.push(AlertDocument {
-                affected: worker.attempts().map(|(_, id)| id.trial.sweep).collect(),
+                affected: running.chain(waiting.map(|sweep| sweep.id)).collect(),
                 ..AlertDocument::of_worker(DISK_FULL, &worker.info, reason)
             });
         }
@@ -199,27 +217,27 @@ fn paused_job(sweep: &Sweep) -> Option<AlertDocument> {
     Some(AlertDocument::of_sweep(state, sweep, &what, reason))
 }
 
-/// One alert for each cause, however many steps wait behind that cause.
+/// One alert for each step that needs a remedy. The alert is about that step, so that it stays the
+/// same while the steps behind it are paused, resumed or cancelled.
 fn blocked_pipelines(cluster: &Cluster, open: &[&Sweep]) -> Vec<AlertDocument> {
-    let waiting: Vec<&Sweep> = open.iter().copied().filter(|s| s.awaits_steps()).collect();
-    let mut by_cause: BTreeMap<(String, Option<&str>), Vec<&Sweep>> = BTreeMap::new();
-    for (id, step) in steps(cluster, &waiting) {
-        if let Some(cause) = step.blocked
-            && let Some(sweep) = cluster.sweep(id)
-        {
-            let blocked = by_cause.entry((cause, sweep.owner())).or_default();
+    let mut blockages = blockages(cluster, open);
+    let mut by_cause: BTreeMap<SweepId, (String, Vec<&Sweep>)> = BTreeMap::new();
+    for sweep in open.iter().filter(|sweep| sweep.awaits_steps()) {
+        if let Some(blockage) = blockages.remove(&sweep.id) {
+            let entry = by_cause.entry(blockage.step);
+            let (_, blocked) = entry.or_insert((blockage.why, Vec::new()));
             blocked.push(sweep);
         }
     }
 
-    let alert = |((cause, _), blocked): ((String, _), Vec<&Sweep>)| {
+    let alert = |(cause, (why, blocked)): (SweepId, (String, Vec<&Sweep>))| {
         let names: Vec<String> = blocked.iter().map(|step| step.name.clone()).collect();
         let what = format!("the pipeline with {} cannot go on", list_names(&names));
         // The step that has failed may be the only one with a webhook.
         let with_awaited = blocked.iter().flat_map(|s| s.awaited().chain([s.id]));
         Some(AlertDocument {
             affected: with_awaited.collect(),
-            ..AlertDocument::of_sweep(BLOCKED, blocked.first()?, &what, cause)
+            ..AlertDocument::of_sweep(BLOCKED, cluster.sweep(cause)?, &what, why)
         })
     };
     by_cause.into_iter().filter_map(alert).collect()

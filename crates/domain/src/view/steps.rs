@@ -62,8 +62,16 @@ impl StepDocument {
     }
 }
 
-/// The step documents of the sweeps that have upstream or downstream steps.
-pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocument> {
+/// Why a step cannot start unless a user acts.
+#[derive(Clone)]
+pub(super) struct Blockage {
+    /// The step that needs the remedy.
+    pub(super) step: SweepId,
+    pub(super) why: String,
+}
+
+/// The blockages of those `sweeps` that wait for other steps, and of their ancestors.
+pub(super) fn blockages(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, Blockage> {
     let waiting = sweeps
         .iter()
         .filter(|sweep| sweep.awaits_steps())
@@ -71,22 +79,37 @@ pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocu
 
     // A step is blocked if one of its predecessors is. Predecessors are older than their downstream
     // steps, so this loop has already visited them.
-    let mut blocked: BTreeMap<SweepId, String> = BTreeMap::new();
+    let mut blocked: BTreeMap<SweepId, Blockage> = BTreeMap::new();
     for sweep in cluster
         .with_ancestors(waiting)
         .into_iter()
         .filter_map(|id| cluster.sweep(id))
     {
         let inherited = sweep.awaited().find_map(|id| {
-            why_cannot_succeed(cluster.sweep(id)).or_else(|| blocked.get(&id).cloned())
+            let predecessor = cluster.sweep(id);
+            // A deleted predecessor cannot be mended.
+            let step = predecessor.unwrap_or(sweep).id;
+            let direct = why_cannot_succeed(predecessor).map(|why| Blockage { step, why });
+            direct.or_else(|| blocked.get(&id).cloned())
         });
-        let own = || why_replaced_cannot_end(cluster.unended_replaced(sweep.id)?);
-        let obstacle = sweep.obstacle().map(str::to_owned);
-        if let Some(why) = inherited.or(obstacle).or_else(own) {
-            blocked.insert(sweep.id, why);
+        let own = || {
+            let replaced = || why_replaced_cannot_end(cluster.unended_replaced(sweep.id)?);
+            let why = sweep.obstacle().map(str::to_owned).or_else(replaced)?;
+            Some(Blockage {
+                step: sweep.id,
+                why,
+            })
+        };
+        if let Some(blockage) = inherited.or_else(own) {
+            blocked.insert(sweep.id, blockage);
         }
     }
+    blocked
+}
 
+/// The step documents of the sweeps that have upstream or downstream steps.
+pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocument> {
+    let blocked = blockages(cluster, sweeps);
     let related = |id| {
         cluster.sweep(id).map(|sweep| RelatedSweep {
             sweep: sweep.name.clone(),
@@ -107,7 +130,7 @@ pub fn steps(cluster: &Cluster, sweeps: &[&Sweep]) -> BTreeMap<SweepId, StepDocu
             .unended_replaced(sweep.id)
             .map(|replaced| replaced.name.clone()),
         blocked: if sweep.waits_for_workers() {
-            blocked.get(&sweep.id).cloned()
+            blocked.get(&sweep.id).map(|blockage| blockage.why.clone())
         } else {
             None
         },

@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use bonfire_domain::messages::order::HealthConditionKind;
+use bonfire_launch::secrets::own_secrets;
 use bonfire_launch::variables::METRICS;
 use bonfire_runtime::protocol::leftovers::{kill_leftovers, marked};
 use nix::sys::signal::{Signal, killpg};
@@ -24,6 +25,8 @@ const FAILING_INTERVAL_MAX: Duration = Duration::from_secs(15);
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many bytes from the end of the check's output are used as the failure reason.
 const OUTPUT_BYTES_MAX: usize = 600;
+/// How many bytes are searched for secrets. A secret that is cut off would not be recognised.
+const SEARCHED_BYTES_MAX: usize = 16_384;
 
 /// A shell script that runs its argument, and kills its process group when its standard input
 /// closes. This way no check outlives a killed worker.
@@ -190,13 +193,13 @@ async fn run(command: &str, time_max: Duration, mark: &Path) -> io::Result<Optio
     Ok(Some(reason(summary, &output)))
 }
 
-/// Reads until the pipe closes, and keeps only the last `OUTPUT_BYTES_MAX` bytes.
+/// Reads until the pipe closes, and keeps only the last `SEARCHED_BYTES_MAX` bytes.
 async fn read_tail(pipe: &mut Option<ChildStdout>, output: &mut Vec<u8>) {
     let Some(pipe) = pipe else { return };
     let mut buffer = vec![0; 8_192];
     while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
         output.extend_from_slice(&buffer[..count]);
-        output.drain(..output.len().saturating_sub(OUTPUT_BYTES_MAX));
+        output.drain(..output.len().saturating_sub(SEARCHED_BYTES_MAX));
     }
 }
 
@@ -213,10 +216,15 @@ async fn kill_all(mark: PathBuf) -> bool {
     started.is_ok() && tokio::time::timeout(KILL_TIMEOUT, is_done).await == Ok(Ok(true))
 }
 
-/// The failure reason: `summary` and the check's output, as one line without control characters.
+/// The failure reason: `summary` and the check's output, as one line without control characters
+/// and secrets.
 fn reason(summary: String, output: &[u8]) -> String {
-    let output = String::from_utf8_lossy(output);
-    let words: Vec<&str> = output
+    let mut output = String::from_utf8_lossy(output).into_owned();
+    own_secrets().hide_in(&mut output);
+    let start = output.len().saturating_sub(OUTPUT_BYTES_MAX);
+    let tail = String::from_utf8_lossy(&output.as_bytes()[start..]);
+
+    let words: Vec<&str> = tail
         .split(|letter: char| letter.is_whitespace() || letter.is_control())
         .filter(|word| !word.is_empty())
         .collect();

@@ -7,12 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bonfire_domain::AttemptId;
-use bonfire_domain::admission::hide_secrets_of;
 use bonfire_domain::messages::order::{Order, StartOrder, WorkerEvent};
 use bonfire_domain::model::fault::{AttemptEnd, SAVED_NOTHING};
 use bonfire_domain::model::worker::WorkerInfo;
 use bonfire_domain::session::{ExecutorEvent, SessionAction, SessionInput};
-use bonfire_domain::spec::Spec;
 use tracing::Span;
 
 pub(super) struct AttemptLogger {
@@ -25,7 +23,6 @@ pub(super) struct AttemptLogger {
 struct Attempt {
     span: Span,
     began: Instant,
-    spec: String,
     /// The step of the last checkpoint that the attempt has uploaded.
     checkpoint_step: Option<u64>,
 }
@@ -83,7 +80,6 @@ impl AttemptLogger {
                 let attempt = Attempt {
                     span: span.clone(),
                     began: Instant::now(),
-                    spec: order.spec.clone(),
                     checkpoint_step: None,
                 };
                 self.attempts.insert(order.id, attempt);
@@ -149,9 +145,7 @@ impl Attempt {
 
         match end {
             AttemptEnd::Failed { .. } => {
-                let hidden = Spec::from_canonical(&self.spec).map(|s| hide_secrets_of(&s, &text));
-                let end = hidden.unwrap_or(text);
-                tracing::warn!(parent: span, seconds, checkpoint_step, end, "an attempt failed");
+                tracing::warn!(parent: span, seconds, checkpoint_step, end = text, "an attempt failed");
             }
             AttemptEnd::Lost(_) => {
                 tracing::warn!(parent: span, seconds, checkpoint_step, end = text, "an attempt is lost");

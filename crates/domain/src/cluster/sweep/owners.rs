@@ -13,6 +13,11 @@ impl Sweep {
         self.owner.as_deref()
     }
 
+    /// Whether an ask or a fork with this number has a trial of the sweep.
+    pub fn has_request(&self, request: u64) -> bool {
+        self.requests.contains_key(&request)
+    }
+
     /// Whether the sweep should be running, but none of its trials has a worker.
     pub fn waits_for_workers(&self) -> bool {
         self.state == crate::cluster::SweepState::Running

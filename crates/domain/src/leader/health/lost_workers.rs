@@ -23,7 +23,9 @@ pub enum Loss {
     Silent { ms: u64 },
     #[error("its connection ended, and it did not come back: see its log, and start it again")]
     Disconnected,
-    #[error("it did not connect after the coordinator had started or taken over: see its log")]
+    #[error(
+        "it did not connect after the coordinator had started or taken over, so it has died, is cut off, or was stopped while no coordinator answered: see its log"
+    )]
     NeverConnected,
     #[error("its job was killed, or cut off from the coordinator")]
     JobEnded,

@@ -174,7 +174,7 @@ impl Leader {
             return None;
         }
 
-        // Only the attempt that ran during the cut may fail late, so a cut excuses one such failure.
+        // Only the attempt that ran during the cut may fail late, so a cut excuses one failure.
         let started = cluster.current(id)?.limit_start().unwrap_or(time.wall);
         let late_ms = LATE_FAILURE_MS.min(time.wall.0.saturating_sub(started.0));
         let was_silent = |worker: &&WorkerId| {

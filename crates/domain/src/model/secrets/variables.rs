@@ -68,11 +68,15 @@ pub fn hide_values(text: &mut String, values: &[String]) {
     }
 }
 
-/// Hides the secrets that a user has written into `env`, in a text that may quote the program.
+/// Hides the secrets in a spec's `env` and shell, in a text that may quote the program. Older
+/// workers do not hide these themselves.
 pub fn hide_secrets_of(spec: &Spec, text: &str) -> String {
     let mut text = text.to_owned();
     if let Some(program) = &spec.program {
-        hide_values(&mut text, &secret_values(&program.env, |_| false));
+        let shell = program.here.iter().map(|here| &here.shell);
+        for variables in shell.chain([&program.env]) {
+            hide_values(&mut text, &secret_values(variables, |_| false));
+        }
     }
     text
 }

@@ -1,13 +1,17 @@
-//! Hides secrets in the texts of log records. The code logs no secret on purpose, but it quotes the
-//! errors of users' programs, of libraries and of other servers.
+//! Hides secrets in texts that leave a process, such as log records and messages to webhooks. Such
+//! texts quote the errors of users' programs, of libraries and of other servers.
+
+mod variables;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use bonfire_domain::admission::{hide_values, secret_values};
-use bonfire_domain::model::password;
 use regex::Regex;
+
+use super::password;
+
+pub use variables::{hide_secrets_of, hide_values, secret_values, secret_warnings};
 
 /// The forms of secrets, each with its replacement.
 const PATTERNS: [(&str, &str); 4] = [
@@ -27,20 +31,21 @@ const TOKEN_DIGITS: usize = 64;
 /// After these texts, as many digits are a digest.
 const DIGEST_PREFIXES: [&str; 2] = ["blobs/", "sha256:"];
 
-pub(super) struct Secrets {
+/// The secrets that a process knows, and the forms by which it recognises others.
+pub struct Secrets {
     values: Vec<String>,
 }
 
 impl Secrets {
-    /// `variables`: the environment of this process.
-    pub(super) fn of(variables: BTreeMap<String, String>) -> Secrets {
-        let is_file = |value: &str| std::path::Path::new(value).exists();
+    /// - `variables`: the environment of the process.
+    /// - `is_file`: whether a value is the path of a file, and so only says where a secret is.
+    pub fn of(variables: &BTreeMap<String, String>, is_file: fn(&str) -> bool) -> Secrets {
         Secrets {
-            values: secret_values(&variables, is_file),
+            values: secret_values(variables, is_file),
         }
     }
 
-    pub(super) fn hide_in(&self, text: &mut String) {
+    pub fn hide_in(&self, text: &mut String) {
         hide_values(text, &self.values);
         hide_tokens(text);
 
@@ -64,6 +69,26 @@ impl Secrets {
             }
         }
     }
+}
+
+/// The TOML parser quotes the wrong line, whose value may be a secret of any form. Keeps only the
+/// key of that line.
+pub fn without_quoted_value(toml_error: impl ToString) -> String {
+    let is_margin = |text: &str| text.trim().chars().all(|c| c.is_ascii_digit());
+    let is_key = |text: &str| {
+        text.chars()
+            .all(|c| c.is_alphanumeric() || "_-.".contains(c))
+    };
+
+    let error = toml_error.to_string();
+    let parts = error.lines().filter_map(|line| match line.split_once('|') {
+        Some((margin, quote)) if is_margin(margin) => {
+            let (key, _) = quote.split_once('=')?;
+            Some(key.trim()).filter(|key| is_key(key))
+        }
+        _ => Some(line),
+    });
+    parts.collect::<Vec<_>>().join(": ")
 }
 
 fn hide_tokens(text: &mut String) {
@@ -98,7 +123,7 @@ mod tests {
         let variables = [("HF_TOKEN", "hf_TOPSECRET"), ("USER", "annabelle")];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let mut text = text.to_owned();
-        Secrets::of(variables.into()).hide_in(&mut text);
+        Secrets::of(&variables.into(), |_| false).hide_in(&mut text);
         text
     }
 
