@@ -131,7 +131,9 @@ class Callback(TrainerCallback):
                 path.write_text(json.dumps(self._batches.describe()), "utf-8")
         if self._is_trial:
             self._save(args, state)
-        if must_stop and not self._is_epoch_ending:
+        # After the last step, exit code 0 may complete the trial, so the rest of the script must run.
+        is_unfinished = state.global_step < state.max_steps
+        if must_stop and is_unfinished and not self._is_epoch_ending:
             # With should_training_stop, the script would go on as if the training were complete.
             exit_stopped()
 

@@ -119,6 +119,9 @@ impl ProgramSupervisor<'_> {
             {
                 AttemptEnd::Reached
             }
+            Some(stop) if stop.save && self.has_finished_despite_stop(&status) => {
+                AttemptEnd::Reached
+            }
             Some(stop) => AttemptEnd::on_order(stop.save),
             None => failure::decide_end(
                 &self.running,
@@ -138,6 +141,15 @@ impl ProgramSupervisor<'_> {
             saver.has_several_trainings(),
         );
         self.running.reports.fail_if_diverged(end)
+    }
+
+    /// Whether a program with `checkpoint.resume: false` has come to its planned end although it
+    /// was told to stop. A restart would repeat the whole training. Other programs restart from
+    /// their last checkpoint, and do what is left.
+    fn has_finished_despite_stop(&self, status: &io::Result<ExitStatus>) -> bool {
+        self.running.program.never_resumes
+            && status.as_ref().is_ok_and(ExitStatus::success)
+            && self.running.reports.has_finished_last_epoch()
     }
 
     /// Returns when the program has ended, with the state of the shutdown if the program was told

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import os
 import signal
 import sys
@@ -35,7 +36,18 @@ def handle_sigterm() -> None:
     """From now on, SIGTERM only makes `should_stop` true."""
     if threading.current_thread() is not threading.main_thread():
         return
-    signal.signal(signal.SIGTERM, lambda *_: bonfire._terminated.set())
+
+    def note_signal(*_: object) -> None:
+        bonfire._terminated.set()
+
+    def keep_exit_code() -> None:
+        # Python removes its handlers while it shuts down. A SIGTERM at that time would make
+        # a script that has finished look interrupted.
+        if signal.getsignal(signal.SIGTERM) is note_signal:
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)
+
+    signal.signal(signal.SIGTERM, note_signal)
+    atexit.register(keep_exit_code)
     # multiprocessing.Pool ends its processes with SIGTERM.
     os.register_at_fork(
         after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL)

@@ -114,3 +114,6 @@ def test_without_resuming_a_failed_restart_does_not_cost_the_weights(tmp_path):
     failed = json.loads(bonfire("trial", "show", "last/0", "-o", "json"))
     assert (failed["state"], failed["value"], failed["checkpoints"]) == ("failed", None, [])
     assert exported_steps(tmp_path, failed["earlier_checkpoint"]["checkpoint"]) == 6
+    export = [BONFIRE, "checkpoint", "export", "last/0", "newest"]
+    done = subprocess.run(export, cwd=tmp_path, capture_output=True, text=True)
+    assert failed["earlier_checkpoint"]["checkpoint"] in done.stderr

@@ -43,6 +43,10 @@ pub enum SelectError {
     )]
     NothingSaved { trial: String },
     #[error(
+        "{trial} has started again from nothing (checkpoint.resume: false), and has not saved since: the weights of an earlier attempt are in {trial}@earlier"
+    )]
+    OnlyEarlier { trial: String },
+    #[error(
         "the checkpoints of {trial} were {DROPPED}: bonfire checkpoint list {sweep} shows these"
     )]
     Dropped { trial: String, sweep: String },
@@ -75,6 +79,7 @@ impl SelectError {
                 | SelectError::NoTrials { .. }
                 | SelectError::NoBest
                 | SelectError::NothingSaved { .. }
+                | SelectError::OnlyEarlier { .. }
                 | SelectError::Dropped { .. }
                 | SelectError::NoneEvaluated { .. }
                 | SelectError::OnlyInherited { .. }
@@ -255,6 +260,9 @@ pub fn checkpoint(
         && trial.checkpoints.is_empty()
     {
         let trial = sweep.label_of(id.number);
+        if !sweep.earlier_checkpoints(id.number).is_empty() {
+            return Err(SelectError::OnlyEarlier { trial });
+        }
         return Err(SelectError::NothingSaved { trial });
     }
 

@@ -22,6 +22,24 @@ pub struct ReportedValue {
     pub is_saved: bool,
 }
 
+/// Counts the values of the objective in the latest epoch that has any, and in the epoch before.
+#[derive(Default)]
+pub(super) struct LatestEpoch {
+    epoch: f64,
+    values: u64,
+    values_before: u64,
+}
+
+impl LatestEpoch {
+    fn add_value(&mut self, epoch: f64) {
+        if epoch != self.epoch {
+            self.epoch = epoch;
+            self.values_before = std::mem::take(&mut self.values);
+        }
+        self.values += 1;
+    }
+}
+
 /// Creates the [`EvaluationBuffer`] of a new attempt. Logged values are meant as results, so only
 /// printed values wait.
 pub fn evaluations(trial: &Trial<'_>, program: &Program) -> EvaluationBuffer {
@@ -48,6 +66,11 @@ impl ReportReader<'_> {
             return None;
         };
         let checkpoint_step = self.objective_values.report(at.step, line.epoch, value);
+        self.latest_epoch.add_value(if self.program.by_steps {
+            at.step as f64
+        } else {
+            self.position.epoch
+        });
         let until = self.trial.begin.order.target_epoch;
         // The program need not evaluate exactly at the rung.
         self.is_after_rung |= self.is_at_rung && at.epoch > until;
@@ -62,6 +85,14 @@ impl ReportReader<'_> {
             checkpoint_step,
             is_saved: checkpoint_step.is_some() || self.position.saved_step == Some(at.step),
         })
+    }
+
+    /// Whether the program has evaluated the last planned epoch. A program that reports a running
+    /// mean may stop within that epoch, which then has fewer values than the epoch before.
+    pub fn has_finished_last_epoch(&self) -> bool {
+        let latest = &self.latest_epoch;
+        latest.epoch as u64 >= self.trial.begin.order.target_epoch
+            && latest.values >= latest.values_before
     }
 
     /// `value`: `None` if the value is not finite.

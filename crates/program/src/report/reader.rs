@@ -34,6 +34,7 @@ pub struct ReportReader<'a> {
     pub(super) position: ReportedPosition,
     pub(super) objective_values: ObjectiveValues,
     pub(super) evaluations: EvaluationBuffer,
+    pub(super) latest_epoch: objective::LatestEpoch,
     pub(super) is_at_rung: bool,
     pub(super) is_after_rung: bool,
 }
@@ -59,6 +60,7 @@ impl<'a> ReportReader<'a> {
             position: from.map(ReportedPosition::after).unwrap_or_default(),
             objective_values: from.map(ObjectiveValues::after).unwrap_or_default(),
             evaluations: objective::evaluations(trial, program),
+            latest_epoch: objective::LatestEpoch::default(),
             is_at_rung: false,
             is_after_rung: false,
         }

@@ -30,6 +30,23 @@ impl Sweep {
         checkpoint.map_or(0, |checkpoint| checkpoint.step)
     }
 
+    /// Whether no restart can remove the value of a trial. Only such a value may cost other trials
+    /// their files. Users can retry or resume every trial that has not completed.
+    pub(in crate::cluster) fn has_lasting_value(&self, trial: &Trial) -> bool {
+        !self.spec.never_resumes() || trial.state == TrialState::Completed
+    }
+
+    /// The best trial of a sweep that has ended, if its value lasts.
+    pub(in crate::cluster) fn lasting_winner(&self) -> Option<(f64, u32)> {
+        if !self.state.is_terminal() {
+            return None;
+        }
+        self.best_trial().filter(|(_, number)| {
+            let winner = self.trial(*number);
+            winner.is_none_or(|winner| self.has_lasting_value(&winner))
+        })
+    }
+
     /// Refuses a request that only makes sense if a trial continues from its checkpoint.
     pub(in crate::cluster) fn check_resumes(&self) -> Result<(), String> {
         if !self.spec.never_resumes() {

@@ -111,6 +111,7 @@ impl Sweep {
             .filter(|trial| {
                 trial.state.is_terminal() || (uses_best_value && trial.state == TrialState::Paused)
             })
+            .filter(|trial| self.has_lasting_value(trial))
             .map(|trial| {
                 (
                     self.competing_value(&trial).unwrap_or(f64::NAN),
@@ -170,12 +171,7 @@ impl Cluster {
         };
 
         let large = &sweep.large_outputs.large;
-        let winner = if sweep.state.is_terminal() {
-            sweep.best_trial()
-        } else {
-            None
-        };
-        let overtaken: Vec<u32> = match winner {
+        let overtaken: Vec<u32> = match sweep.lasting_winner() {
             Some((_, best)) if large.contains_key(&best) => large
                 .keys()
                 .copied()

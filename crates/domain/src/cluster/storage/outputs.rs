@@ -196,12 +196,7 @@ impl Sweep {
 
         // When the sweep has ended, `search.confirm` may have chosen a winner other than the trial
         // with the best value.
-        let winner = if self.state.is_terminal() {
-            self.best_trial()
-        } else {
-            None
-        };
-        match winner {
+        match self.lasting_winner() {
             Some((_, winner)) if winner == trial.number => return false,
             Some((_, winner)) if holders.contains(&winner) && trial.state != TrialState::Failed => {
                 return true;
@@ -225,6 +220,7 @@ impl Sweep {
         let goal = self.spec.objective.goal;
         let mut rivals = self
             .ended_trials_with_large_files()
+            .filter(|rival| self.has_lasting_value(rival))
             .filter_map(|rival| Some((self.competing_value(&rival)?, rival.number)));
         // If values are equal, the trial with the lower number wins.
         rivals.any(|(value, number)| {
@@ -247,6 +243,7 @@ impl Sweep {
         let goals = self.spec.goals();
         let mut rivals = self
             .ended_trials_with_large_files()
+            .filter(|rival| self.has_lasting_value(rival))
             .filter_map(|rival| values(&rival));
         rivals.any(|rival| {
             own_values.as_ref().is_none_or(|own| {

@@ -189,7 +189,8 @@ impl Sweep {
                 break;
             }
             numbers.push(holder.trial.number);
-            better_trials += usize::from(holder.has_weights() && !value(holder).is_nan());
+            let has_value = !value(holder).is_nan() && self.has_lasting_value(holder.trial);
+            better_trials += usize::from(holder.has_weights() && has_value);
         }
         numbers
     }

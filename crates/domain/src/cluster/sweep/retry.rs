@@ -2,7 +2,7 @@
 
 use super::SweepState;
 use crate::cluster::trial::TrialState;
-use crate::cluster::{Cluster, Outcome, Sweep};
+use crate::cluster::{Cluster, Outcome};
 use crate::id::{SweepId, TrialId, WallMs};
 use crate::messages::command::TrialAction;
 use crate::messages::effect::{Effect, Refusal};
@@ -38,11 +38,6 @@ impl Cluster {
         let mut spec = Spec::clone(&sweep.spec);
         if let Some(corrected) = corrected {
             replace_program(&mut spec, corrected)?;
-        }
-        if spec.never_resumes() && needs_checkpoints(sweep) {
-            return Err(refused(
-                "checkpoint.resume cannot become false, because its trials pause, or have begun with another checkpoint: submit a new sweep",
-            ));
         }
         if let Some(search) = &mut spec.search {
             // The limit ignores this many earlier failures. After the retry, none is left to
@@ -99,14 +94,6 @@ impl Cluster {
     }
 }
 
-/// Whether some trials would be other trials if they started from nothing.
-fn needs_checkpoints(sweep: &Sweep) -> bool {
-    let spec = &sweep.spec;
-    spec.program.iter().any(|program| program.pauses)
-        || spec.continuation.checkpoint.is_some()
-        || sweep.trials().iter().any(|trial| trial.parent.is_some())
-}
-
 fn refused(problem: &str) -> Refusal {
     let problem = problem.to_owned();
     Refusal::NotExtended { problem }
@@ -128,6 +115,16 @@ fn replace_program(spec: &mut Spec, corrected: &str) -> Result<(), Refusal> {
         ));
     }
 
+    // A trial may have completed with a checkpoint that a start from nothing would delete, and
+    // other trials may have lost their files to a value that such a start would remove.
+    if new.never_resumes && !old.never_resumes {
+        return Err(refused(
+            "a retry cannot set checkpoint.resume: false, because trials could lose their weights: remove the key, or submit a new sweep",
+        ));
+    }
+
+    // A spec without the key may only lack the `--set` of the first run.
+    new.never_resumes = old.never_resumes;
     new.account = old.account.take();
     new.by_steps = old.by_steps;
     new.pauses = old.pauses;
