@@ -223,6 +223,13 @@ fn columns(document: &SweepDocument, finals: &Finals) -> Vec<(String, Vec<Cell>)
         columns.push((title, cells.collect()));
     }
 
+    // This column is the last, so that a restart neither moves nor renames the others.
+    if trials.iter().any(|t| t.extra_training.is_some()) {
+        let title = qualified("trial", "extra_training", |name| is_column(&columns, name));
+        let mark = |t: &TrialRow| text(&t.extra_training.map(|extra| extra.describe()));
+        columns.push(column(&title, &mark));
+    }
+
     columns
 }
 

@@ -273,6 +273,9 @@ def test_init_and_the_rehearsal_find_a_counter_outside_the_state(tmp_path, switc
     done = in_project(tmp_path, BONFIRE, "init", "--", "./loops", *switches.split())
     assert ("differ from those of an undisturbed training" not in done.stdout) == is_exact, done.stdout + done.stderr
     assert "not compared" not in done.stdout
+    if "steps" in switches:
+        # Many counters first change at an evaluation, so the restart must follow that of step 3.
+        assert int(done.stdout.split("the weights at step ")[1].split()[0]) > 3
     if "steps" not in switches:
         done = in_project(tmp_path, BONFIRE, "validate", "tune.yaml", "--rehearse", "-ojson")
         checks = {check["name"]: check for check in json.loads(done.stdout)["checks"]}

@@ -1,7 +1,8 @@
 //! Makes the starts with which `init` compares a restarted training with an undisturbed one.
 
+use std::cell::OnceCell;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use bonfire_client::text;
@@ -19,6 +20,21 @@ const TOO_SHORT: &str = "the time was too short";
 #[derive(Deserialize)]
 struct SavedLine {
     checkpoint: PathBuf,
+    step: u64,
+}
+
+impl SavedLine {
+    fn all_in(metrics: &Path) -> Vec<SavedLine> {
+        let text = fs::read_to_string(metrics).unwrap_or_default();
+        let parse = |line| serde_json::from_str(line).ok();
+        text.lines().filter_map(parse).collect()
+    }
+
+    /// Whether the training has gone on for long enough to compare a restart from here.
+    fn is_comparable(&self, survey: &Survey) -> bool {
+        let later = survey.checksums.range(self.step.saturating_add(1)..);
+        covers_enough(later.map(|(_, checksum)| checksum))
+    }
 }
 
 /// A start, as far as it has come.
@@ -105,7 +121,9 @@ pub(super) async fn script(
     verdict(&restarted, Some(&Training::ended(first, &third))).ok_or_else(|| lack_of(&third))
 }
 
-/// Restarts a burn program from the first checkpoint of an undisturbed training.
+/// Restarts a burn program from a checkpoint of an undisturbed training. A forgotten variable only
+/// shows if it has changed before that checkpoint, and many change at an evaluation. So the
+/// checkpoint is the last one that can be compared, and follows an evaluation if the time allows.
 ///
 /// # Errors
 /// Why there is no verdict.
@@ -117,15 +135,30 @@ pub(super) async fn burn_program(
     note("comparing the weights of a restarted training with those of an undisturbed one");
     let saves = observer.copy.work.with_file_name("saves");
     observer.variables.push(("BONFIRE_SAVES", saves));
-    let is_enough = |survey: &Survey| covers_enough(survey.checksums.values().skip(1));
+    let metrics = observer.copy.work.with_file_name("metrics");
+    let last_comparable = |survey: &Survey| {
+        let mut all = SavedLine::all_in(&metrics).into_iter();
+        all.rfind(|saved| saved.is_comparable(survey))
+    };
+
+    // The restart may take as long as the undisturbed training.
+    let give_up = Instant::now() + observer.time_left() / 2;
+    // Checkpoints after this step follow an evaluation.
+    let evaluated_step = OnceCell::new();
+    let is_enough = |survey: &Survey| {
+        if first.objective.is_none() || !Training::running(first, survey).values.is_empty() {
+            evaluated_step.get_or_init(|| survey.checksums.keys().copied().max().unwrap_or(0));
+        }
+        last_comparable(survey).is_some_and(|saved| {
+            evaluated_step.get().is_some_and(|step| saved.step > *step) || Instant::now() > give_up
+        })
+    };
     let whole = observer.check(first.command, false, is_enough).await?;
     let undisturbed = Training::ended(first, &whole);
 
-    let lines = fs::read_to_string(observer.copy.work.with_file_name("metrics"));
-    let saved = lines
-        .unwrap_or_default()
-        .lines()
-        .find_map(|line| serde_json::from_str::<SavedLine>(line).ok())
+    // A short training is compared from its first checkpoint to its end.
+    let saved = last_comparable(&whole.survey)
+        .or_else(|| SavedLine::all_in(&metrics).into_iter().next())
         .ok_or_else(|| lack_of(&whole))?;
 
     observer.reset()?;

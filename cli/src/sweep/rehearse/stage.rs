@@ -156,7 +156,7 @@ impl<'a> Stage<'a> {
         undisturbed: Option<&Start>,
     ) -> Result<Option<Start>, Error> {
         note(&format!(
-            "killing the worker, and continuing in another folder to the training's end, for at most {}",
+            "killing the worker, and continuing in another folder until the restart can be compared, for at most {}",
             text::seconds(self.limit.as_secs_f64())
         ));
         self.worker = None;

@@ -13,8 +13,8 @@ pub struct TrainingCount {
     pub steps: Option<u64>,
     /// The evaluations of the objective. Several values at one position are one evaluation.
     pub evaluations: u64,
-    /// The epochs with an evaluation. `None` if the program reports no epochs, or if its epochs
-    /// begin again within one start, as those of folds do.
+    /// The epochs with an evaluation, other than an epoch 0. `None` if the program reports no
+    /// epochs, or if its epochs begin again within one start, as those of folds do.
     pub epochs: Option<u64>,
 }
 

@@ -240,7 +240,13 @@ impl Baseline {
         let has_repeated = planned == Some(expected)
             && trained > expected + trial.restarts
             && trial.has_repeated(TrainingUnit::Epoch, expected);
-        (trained > allowed || has_repeated).then_some(ExtraTraining {
+        // After a restart from the first epoch, all extra training is within these margins. A
+        // checkpoint of the last epoch may be that of an earlier fold.
+        let restored = trial.restored.epochs.unwrap_or(0);
+        let has_begun_again = restored < trial.last_epoch
+            && trained > trial.last_epoch
+            && trained - restored >= trial.last_epoch;
+        (trained > allowed || has_repeated || has_begun_again).then_some(ExtraTraining {
             unit: TrainingUnit::Epoch,
             trained,
             expected,

@@ -26,6 +26,9 @@ pub struct TrainingCounter {
     last_position: (Option<f64>, Option<u64>),
     /// The last whole epoch that the program itself has numbered.
     last_epoch: Option<u64>,
+    /// The first two whole epochs of this attempt, each with the number of its values.
+    first_epochs: Vec<(u64, u64)>,
+    has_saved_restored_epoch: bool,
     has_several_trainings: bool,
     has_begun_anew: bool,
 }
@@ -44,17 +47,24 @@ impl TrainingCounter {
 
     /// Adds a line with a value of the objective.
     pub fn add(&mut self, line: &MetricsLine, value: f64, time: Duration) {
+        let own_epoch = if line.is_epoch_counted {
+            None
+        } else {
+            line.epoch
+        };
+        if let Some(epoch) = own_epoch
+            && epoch.fract() == 0.0
+            && Some(value) != self.restored_value
+        {
+            self.count_value_of(epoch as u64);
+        }
+
         let position = (line.epoch, line.step);
         let previous = std::mem::replace(&mut self.last_position, position);
         if position == previous && position != (None, None) {
             return;
         }
 
-        let own_epoch = if line.is_epoch_counted {
-            None
-        } else {
-            line.epoch
-        };
         let epoch = own_epoch.map(|epoch| epoch as u64);
         let previous_epoch = self.last_epoch;
         self.last_epoch = epoch.or(previous_epoch);
@@ -76,14 +86,55 @@ impl TrainingCounter {
         self.has_several_trainings |= epoch.is_some() && epoch < previous_epoch;
         if self.has_several_trainings {
             count.epochs = None;
-        } else if epoch.is_some() && epoch != previous_epoch.or(self.restored_epoch) {
-            count.epochs = Some(count.epochs.unwrap_or(0).saturating_add(1));
+        } else if epoch.is_some() {
+            // Epoch 0 is an evaluation before the training.
+            let is_new = epoch != Some(0) && epoch != previous_epoch.or(self.restored_epoch);
+            let added = u64::from(is_new);
+            count.epochs = Some(count.epochs.unwrap_or(0).saturating_add(added));
         }
 
         if self.evaluations.len() == EVALUATIONS_MAX {
             self.evaluations.pop_front();
         }
         self.evaluations.push_back((time, count));
+    }
+
+    fn count_value_of(&mut self, epoch: u64) {
+        let known = self.first_epochs.iter().position(|(one, _)| *one == epoch);
+        match known {
+            Some(index) => self.first_epochs[index].1 += 1,
+            None if self.first_epochs.len() < 2 => self.first_epochs.push((epoch, 1)),
+            None => {}
+        }
+    }
+
+    /// Adds a checkpoint with this number of completed epochs.
+    pub fn add_checkpoint(&mut self, epoch: u64) {
+        self.has_saved_restored_epoch |= Some(epoch) == self.restored_epoch;
+    }
+
+    /// Whether the attempt has begun by training the whole epoch of its checkpoint again, as a
+    /// script does that was restarted from epoch 1 and counts from 1 again.
+    fn has_repeated_restored_epoch(&self, epochs: u64, own_steps: u64) -> bool {
+        let Some((restored, (first, values))) = self.restored.zip(self.first_epochs.first()) else {
+            return false;
+        };
+        // A script that continues in the middle of the epoch has fewer values left.
+        let usual_values = self.first_epochs.get(1).map_or(0, |(_, values)| *values);
+        if Some(*first) != self.restored_epoch || *values < usual_values {
+            return false;
+        }
+
+        // A script that only evaluates the restored weights may get another value too. But such a
+        // script neither saves that epoch, nor makes its steps.
+        if own_steps == 0 {
+            return self.has_saved_restored_epoch;
+        }
+        let restored_epochs = restored.epochs.unwrap_or(0);
+        let per_epoch = restored.steps.unwrap_or(0) / restored_epochs.max(1);
+        let of_new_epochs = per_epoch.saturating_mul(epochs.saturating_sub(restored_epochs));
+        // Mixed precision skips some steps.
+        per_epoch > 0 && own_steps.saturating_sub(of_new_epochs) >= per_epoch - per_epoch / 10
     }
 
     fn count_at(&self, time: Duration) -> TrainingCount {
@@ -94,6 +145,11 @@ impl TrainingCounter {
     /// The count of the weights at `time`, when this attempt had made `own_steps` steps.
     pub fn at(&self, time: Duration, own_steps: u64) -> AttemptCount {
         let mut total = self.count_at(time);
+        if let Some(epochs) = total.epochs
+            && self.has_repeated_restored_epoch(epochs, own_steps)
+        {
+            total.epochs = Some(epochs.saturating_add(1));
+        }
         if own_steps > 0 {
             total.steps = Some(total.steps.unwrap_or(0).saturating_add(own_steps));
         }
@@ -134,6 +190,10 @@ mod tests {
             ("4=6 ; 5=5", 5, Some(5)),
             ("4=9 4=6 ; 5=8 5=5", 5, Some(5)),
             ("3=7 ; 4=6", 4, Some(4)),
+            ("3=6 ; 4=5", 5, Some(5)),
+            ("3=6 ; 4=5 ; 5=4", 6, Some(5)),
+            ("3=6 ; 4=5 4=4", 5, Some(4)),
+            ("0=9 ; 4=6", 5, Some(4)),
             ("1=9 2=8 3=7 ; 4=6", 4, Some(4)),
             ("1=6 ; 2=5 ; 3=4 ; 4=3", 7, Some(7)),
             ("4=6 ; 1=9 ; 2=8", 6, None),

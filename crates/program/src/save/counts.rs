@@ -36,6 +36,13 @@ impl CheckpointSaver<'_> {
         }
     }
 
+    /// Must be called for each checkpoint, before its count is reported.
+    pub(super) fn count_checkpoint(&mut self, epoch: u64) {
+        if let Some(counter) = &mut self.counter {
+            counter.add_checkpoint(epoch);
+        }
+    }
+
     /// Reports and returns the count of the program's current weights.
     pub fn report_current_count(&self) -> Option<TrainingCount> {
         let steps = self.hook().map_or(0, PythonHook::steps);

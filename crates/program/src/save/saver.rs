@@ -124,6 +124,7 @@ impl<'a> CheckpointSaver<'a> {
         let trial = self.trial;
         let number = self.checkpoint_count;
         let trained = if is_kept {
+            self.count_checkpoint(at.epoch);
             self.report_current_count()
         } else {
             None

@@ -213,6 +213,10 @@ impl CheckpointSaver<'_> {
                 paired_value,
             );
 
+            // A save that repeats the restored step is not kept, but is a sign of training.
+            if let PairedPosition::At(evaluation) = found.position {
+                self.count_checkpoint(evaluation.position.epoch);
+            }
             let Some((at, value)) = self.position_and_value(&found, reports) else {
                 folder.iter().for_each(|folder| delete(folder));
                 continue;
