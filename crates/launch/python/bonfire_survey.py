@@ -21,9 +21,7 @@ from bonfire_imports import after_import, around
 
 _IS_INIT = "BONFIRE_SURVEY" in os.environ
 _FOLDER = os.environ["BONFIRE_SURVEY" if _IS_INIT else "BONFIRE_REHEARSAL"]
-_ATTEMPT = (
-    _FOLDER if _IS_INIT else os.path.dirname(os.environ.get("BONFIRE_METRICS", ""))
-)
+_ATTEMPT = _FOLDER if _IS_INIT else os.path.dirname(os.environ.get("BONFIRE_METRICS", ""))
 _WORK = os.path.join(os.path.realpath(os.path.join(_ATTEMPT, "work")), "")
 _DEPTH_MAX, _SETTINGS_MAX = 4, 2000
 _steps = _saves = 0
@@ -61,16 +59,10 @@ def _output_size() -> int:
     return 0
 
 
-def _write(
-    file: Any, is_weights: bool = False, is_emptied: bool = True, source: Any = None
-) -> None:
+def _write(file: Any, is_weights: bool = False, is_emptied: bool = True, source: Any = None) -> None:
     global _saves, _sampled_steps
-    path = os.path.abspath(
-        os.fsdecode(file if isinstance(file, (str, bytes, os.PathLike)) else file.name)
-    )
-    if "/__pycache__/" in path or (
-        path.startswith(f"{_FOLDER}/") and not path.startswith(_WORK)
-    ):
+    path = os.path.abspath(os.fsdecode(file if isinstance(file, (str, bytes, os.PathLike)) else file.name))
+    if "/__pycache__/" in path or (path.startswith(f"{_FOLDER}/") and not path.startswith(_WORK)):
         return
     # Large files are links to read-only views.
     if _IS_INIT and not source and path.startswith(_WORK) and os.path.islink(path):
@@ -115,15 +107,9 @@ def _flat(holder: Any, prefix: str = "", depth: int = 1) -> Iterator[tuple[str, 
             if name.startswith("_"):
                 continue
             value = items[name]
-            if (
-                value is None
-                or isinstance(value, (int, str))
-                or (isinstance(value, float) and abs(value) < 1e300)
-            ):
+            if value is None or isinstance(value, (int, str)) or (isinstance(value, float) and abs(value) < 1e300):
                 yield prefix + name, value
-            elif depth < _DEPTH_MAX and (
-                isinstance(value, Mapping) or type(value).__name__.endswith("Namespace")
-            ):
+            elif depth < _DEPTH_MAX and (isinstance(value, Mapping) or type(value).__name__.endswith("Namespace")):
                 yield from _flat(value, f"{prefix}{name}.", depth + 1)
 
 
@@ -131,14 +117,8 @@ def _as_declared(action: Any, value: Any) -> Any:
     """An option without a value is False if it takes a truth value, and None if it takes a text."""
     if action.type is bool and value is None:
         return False
-    is_text = action.type in (None, str) or (
-        isinstance(action.type, type) and issubclass(action.type, os.PathLike)
-    )
-    return (
-        None
-        if value is False and is_text and action.nargs != 0 and not action.choices
-        else value
-    )
+    is_text = action.type in (None, str) or (isinstance(action.type, type) and issubclass(action.type, os.PathLike))
+    return None if value is False and is_text and action.nargs != 0 and not action.choices else value
 
 
 def _parse(parse: Any, parser: Any, *arguments: Any, **options: Any) -> Any:
@@ -148,17 +128,9 @@ def _parse(parse: Any, parser: Any, *arguments: Any, **options: Any) -> Any:
         if not any(action.dest == "training_script" for action in parser._actions):
             values = dict(_flat(parsed[0]))
             # Such an argument takes all options that follow it.
-            is_early = any(
-                action.nargs in ("...", "A...") for action in parser._actions
-            )
-            for action in (
-                one
-                for one in parser._actions
-                if one.option_strings and one.dest in values
-            ):
-                flags = sorted(
-                    action.option_strings, key=lambda flag: not flag.startswith("--")
-                )
+            is_early = any(action.nargs in ("...", "A...") for action in parser._actions)
+            for action in (one for one in parser._actions if one.option_strings and one.dest in values):
+                flags = sorted(action.option_strings, key=lambda flag: not flag.startswith("--"))
                 way = "switch" if action.nargs == 0 else "option"
                 _option(
                     action.dest,
@@ -175,11 +147,7 @@ def _parse_click(parse: Any, command: Any, context: Any, *arguments: Any) -> Any
     rest = parse(command, context, *arguments)
     with suppress(Exception):
         values = dict(_flat(context.params))
-        for one in (
-            one
-            for one in command.params
-            if one.name in values and one.opts[0].startswith("-")
-        ):
+        for one in (one for one in command.params if one.name in values and one.opts[0].startswith("-")):
             flags = sorted(one.opts, key=lambda flag: not flag.startswith("--"))
             value = values[one.name]
             if one.type.name == "boolean":
@@ -200,10 +168,7 @@ def _parse_absl(parse: Any, flags: Any, *arguments: Any, **options: Any) -> Any:
     rest = parse(flags, *arguments, **options)
     with suppress(Exception):
         _options(
-            {
-                flag.name: flag.value
-                for flag in flags.get_key_flags_for_module("__main__")
-            },
+            {flag.name: flag.value for flag in flags.get_key_flags_for_module("__main__")},
             "_",
         )
     return rest
@@ -233,11 +198,7 @@ def _option(name: str, value: Any, way: str, flags: list[str], **more: object) -
 
 def _find_assignments() -> None:
     """With `name=value` in the command, the script's other settings are in the object that has these names."""
-    given = {
-        found[2]: found[1]
-        for word in sys.argv[1:]
-        if (found := re.match(r"(--|)([a-zA-Z][\w.]*)=", word))
-    }
+    given = {found[2]: found[1] for word in sys.argv[1:] if (found := re.match(r"(--|)([a-zA-Z][\w.]*)=", word))}
 
     def likeness(settings: Mapping[str, Any]) -> tuple[int, int, int]:
         """An object with the script's defaults has the same names, but not the command's values."""
@@ -253,11 +214,7 @@ def _find_assignments() -> None:
     while given and frame:
         holders = [frame.f_locals] if frame.f_locals is frame.f_globals else []
         own = getattr(frame.f_locals.get("self"), "__dict__", {})
-        holders += [
-            one
-            for name, one in {**own, **frame.f_locals}.items()
-            if re.search("args|cfg|conf|param", name)
-        ]
+        holders += [one for name, one in {**own, **frame.f_locals}.items() if re.search("args|cfg|conf|param", name)]
         for holder in holders:
             with suppress(Exception):
                 best = max(best, dict(_flat(holder)), key=likeness)
@@ -280,17 +237,8 @@ def _tell_weights(optimizer: Any) -> None:
     with suppress(Exception):  # the weights are only further evidence
         groups, torch = optimizer.param_groups, sys.modules["torch"]
         # A look at a sharded tensor would need all ranks.
-        tensors = [
-            one.data
-            for group in groups
-            for one in group["params"]
-            if type(one.data) is torch.Tensor
-        ]
-        numbers = [
-            number
-            for one in tensors[:: len(tensors) // 32 + 1]
-            for number in one.flatten()[:32].tolist()
-        ]
+        tensors = [one.data for group in groups for one in group["params"] if type(one.data) is torch.Tensor]
+        numbers = [number for one in tensors[:: len(tensors) // 32 + 1] for number in one.flatten()[:32].tolist()]
         rates = [float(group.get("initial_lr", group["lr"])) for group in groups]
         _tell(weights={"steps": _steps - 1, "numbers": numbers, "rates": rates})
 
@@ -336,10 +284,7 @@ def _adapt_optimizers(module: Any) -> None:
 
 
 def _log(channel: str, values: Mapping[str, Any]) -> None:
-    values = {
-        name: one.item() if getattr(one, "shape", ()) == (1,) else one
-        for name, one in values.items()
-    }
+    values = {name: one.item() if getattr(one, "shape", ()) == (1,) else one for name, one in values.items()}
     for name, value in bonfire_wandb.numbers(values):
         _tell(value=[channel, name, f"{value:.6g}", _steps])
 
@@ -350,13 +295,8 @@ def _read_variable(read: Any, variables: Any, name: Any) -> Any:
         frame = frame.f_back
     # Libraries look at many variables. Those that count for a trial are the project's, and a library's own.
     library = frame.f_globals.get("__name__", "").partition(".")[0].upper()
-    is_named = name in frame.f_code.co_consts and os.path.abspath(
-        frame.f_code.co_filename
-    ).startswith(_WORK)
-    if isinstance(name, str) and (
-        (is_named and frame.f_code.co_filename[0] != "<")
-        or name.startswith(f"{library}_")
-    ):
+    is_named = name in frame.f_code.co_consts and os.path.abspath(frame.f_code.co_filename).startswith(_WORK)
+    if isinstance(name, str) and ((is_named and frame.f_code.co_filename[0] != "<") or name.startswith(f"{library}_")):
         _tell_once("variable", name)
     return value
 
@@ -390,17 +330,13 @@ _before(
 _before(
     "h5py",
     "File.__init__",
-    lambda _, name, mode="r", *__, **___: (
-        None if mode == "r" else _write(name, False, mode == "w")
-    ),
+    lambda _, name, mode="r", *__, **___: None if mode == "r" else _write(name, False, mode == "w"),
 )
 for _writer in ("torch.utils.tensorboard.writer", "tensorboardX.writer"):
     _before(
         _writer,
         "SummaryWriter.add_scalar",
-        lambda _, tag, scalar_value, *__, **___: _log(
-            "tensorboard", {tag: scalar_value}
-        ),
+        lambda _, tag, scalar_value, *__, **___: _log("tensorboard", {tag: scalar_value}),
     )
     _before(
         _writer,
@@ -418,9 +354,7 @@ _before(
 _before(
     "mlflow.tracking.client",
     "MlflowClient.log_batch",
-    lambda _, run_id, metrics=(), *__, **___: _log(
-        "mlflow", {one.key: one.value for one in metrics}
-    ),
+    lambda _, run_id, metrics=(), *__, **___: _log("mlflow", {one.key: one.value for one in metrics}),
 )
 _before("bonfire", "log", lambda **values: _log("bonfire", values))
 _before("bonfire", "save", _own_save)

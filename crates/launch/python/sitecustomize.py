@@ -42,9 +42,7 @@ _register()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_register)
 if "BONFIRE_PROJECT" in os.environ and sys.hexversion >= 0x03070000:
-    __import__("bonfire_editable").install(
-        os.environ["BONFIRE_PROJECT"], is_edited=True
-    )
+    __import__("bonfire_editable").install(os.environ["BONFIRE_PROJECT"], is_edited=True)
 if sys.hexversion >= 0x03070000:
     __import__("bonfire_packages")
 if "BONFIRE_OBSERVE" in os.environ and sys.hexversion >= 0x03070000:
@@ -55,9 +53,7 @@ if "BONFIRE_RESUME" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_restored_paths")
 if "BONFIRE_STOP" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_torchrun")
-if (
-    "BONFIRE_SURVEY" in os.environ or "BONFIRE_REHEARSAL" in os.environ
-) and sys.hexversion >= 0x03080000:
+if ("BONFIRE_SURVEY" in os.environ or "BONFIRE_REHEARSAL" in os.environ) and sys.hexversion >= 0x03080000:
     __import__("bonfire_survey")
 # Its pauses must follow the notes of the survey, since the kill comes within a pause.
 if "BONFIRE_REHEARSAL" in os.environ and sys.hexversion >= 0x03080000:

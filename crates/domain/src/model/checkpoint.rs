@@ -52,8 +52,8 @@ pub struct CheckpointManifest {
     #[serde(default)]
     pub threads: Option<u32>,
     /// The training behind the weights of a program. `None` for a built-in model, and in old
-    /// manifests.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// manifests. Never skipped, because executors get the manifest in postcard, by position.
+    #[serde(default)]
     pub trained: Option<TrainingCount>,
     /// Metrics of the evaluation at this step.
     pub metrics: Vec<(String, f64)>,
