@@ -53,7 +53,7 @@ pub(crate) async fn set_admission(
 
     let command = match admit {
         Admit::Remove => return remove(context, target).await,
-        Admit::Open => Command::Reopen { worker, device },
+        Admit::Open => return reopen(context, target, device).await,
         Admit::Quarantine => Command::Admit {
             worker,
             admission: Admission::Quarantined { reason },
@@ -81,6 +81,30 @@ pub(crate) async fn set_admission(
             .await?;
     }
 
+    Ok(target.name)
+}
+
+async fn reopen(
+    context: &Context,
+    target: Target,
+    device: Option<String>,
+) -> Result<String, CommandError> {
+    let reopen_worker = |worker| Command::Reopen {
+        worker,
+        device: device.clone(),
+    };
+    context.app.propose(reopen_worker(target.worker)).await?;
+
+    // The worker's next process may have joined since `target` was read, and taken the cordons.
+    let name = target.name.clone();
+    let found = context.app.read(move |view| find_target(view, &name));
+    if let Ok(successor) = found.await?
+        && successor.worker != target.worker
+        && successor.name == target.name
+        && successor.machine == target.machine
+    {
+        context.app.propose(reopen_worker(successor.worker)).await?;
+    }
     Ok(target.name)
 }
 
