@@ -11,7 +11,7 @@ from support.paths import ROOT
 def recipe(page):
     blocks = re.findall(r"(?s)```toml\n(.*?)```", (ROOT / "docs/reference" / page).read_text())
     [block] = [block for block in blocks if "cubecl-llvm" in block]
-    return block.replace("URL of this repository", f"file://{ROOT}")
+    return block.replace('"../bonfire/', f'"{ROOT}/')
 
 
 def tensor_crates(folder):
@@ -26,9 +26,9 @@ def check_new_lock_file(folder):
     assert tensor_crates(folder) == tensor_crates(ROOT)
 
 
-def test_the_manual_has_the_lines_of_the_example(tmp_path):
-    manifest = tomllib.loads((outside("burn", tmp_path) / "Cargo.toml").read_text())
-    del manifest["package"], manifest["profile"]
+def test_the_manual_has_the_lines_of_the_example():
+    manifest = tomllib.loads((ROOT / "examples/burn/Cargo.toml").read_text().replace('"../../', f'"{ROOT}/'))
+    del manifest["package"]
     manifest["dependencies"] = {name: one for name, one in manifest["dependencies"].items() if "optional" in one}
     assert tomllib.loads(recipe("rust.md")) == manifest
 
