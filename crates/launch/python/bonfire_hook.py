@@ -382,12 +382,27 @@ def _adapt_optimizers(module: Any) -> None:
 def _begin_process() -> None:
     global _fork, _pid, _steps
     _fork = _Job() if _steps else None
-    _pid = os.getpid()
-    # A forked child has the weights from the time of the fork, however late it first runs.
-    _tell("start", str(os.getppid()))
+    parent, _pid = _pid, os.getpid()
+    # A child has the weights from when its parent started the child, however late the child first runs.
+    _tell("start", str(parent))
     _steps = 0
     vars(_thread).clear()
     _jobs.clear()
+
+
+def _describe_parent(describe: Any, *arguments: Any, **options: Any) -> dict[str, Any]:
+    """With spawn and forkserver, a child inherits no variables. A child without the hook ignores the added key."""
+    return {**describe(*arguments, **options), "bonfire_parent": (_pid, _steps)}
+
+
+def _prepare_child(prepare: Any, description: dict[str, Any]) -> None:
+    """Begins this process again, as if its parent had forked. The script's main module is only imported afterwards."""
+    global _pid, _steps
+    parent, steps = description.get("bonfire_parent", (0, 0))
+    if steps:
+        _pid, _steps = parent, steps
+        _begin_process()
+    prepare(description)
 
 
 def _install() -> None:
@@ -413,6 +428,8 @@ def _install() -> None:
     around("queue", "Queue.get", _await_item)
     bonfire_messages.follow(_write_note, _read_note, _end_item)
     around("multiprocessing.process", "BaseProcess._bootstrap", _run_child)
+    around("multiprocessing.spawn", "get_preparation_data", _describe_parent)
+    around("multiprocessing.spawn", "prepare", _prepare_child)
     if _EARLIER:
         __import__("bonfire_restored_paths").move_folders(_EARLIER, _WORK[0])
     sys.addaudithook(_on_audit)

@@ -13,9 +13,11 @@ from support.own_checkpoints import commands_in, write_optimizer, write_spec
 from support.paths import BONFIRE, ROOT
 
 # The weights are the number of steps, and the loss is their distance from 2.25. No script takes any time to train.
+# Without a main guard, a script must fork its processes, which is not the default from Python 3.14 on.
 HEAD = """import bonfire, json, multiprocessing, os, queue, shutil, signal, sys, threading, time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from torch.optim.optimizer import step
+if __name__ == "__main__": multiprocessing.set_start_method("fork")
 w = 0
 def train():
     global w; step(); w += 1
@@ -84,6 +86,33 @@ def test_each_checkpoint_has_the_value_of_its_weights(tmp_path):
         for one in (best, valued[-1]):
             losses = [abs(weights - 2.25) for weights in exported(tmp_path, one["checkpoint"])]
             assert losses == [one["value"]] * (2 if habit in ("thread", "file by file") else 1), habit
+
+
+@pytest.mark.parametrize("method", ["spawn", "forkserver"])
+def test_a_process_that_is_not_forked_saves_the_weights_that_it_was_given(tmp_path, method):
+    # Pickling the weights makes a step, so the training has always gone on when a new child first runs.
+    script = f"""
+context = multiprocessing.get_context({method!r})
+class Weights(int):
+    def __reduce__(self): train(); return int, (int(self),)
+class Saver(context.Process):
+    def run(self): save(self.weights)
+def target(): child = context.Process(target=save, args=[Weights(w)]); child.start(); return child.join
+def subclass(): child = Saver(); child.weights = Weights(w); child.start(); return child.join
+def pool(): task = workers.apply_async(save, [w]); train(); return task.get
+def executor(): task = workers.submit(save, w); train(); return task.result
+if __name__ == "__main__":
+    if sys.argv[1] == "pool": workers = context.Pool(1)
+    if sys.argv[1] == "executor": workers = ProcessPoolExecutor(1, context)
+    for _ in range(3): train(); report(); wait = globals()[sys.argv[1]](); wait()
+"""
+    habits = ["target", "subclass", "pool", "executor"]
+    write_project(tmp_path, script, habits)
+    assert "checkpoint-order" not in warnings_of(tmp_path, "run", "tune.yaml", "--slots=4")
+    for number, habit in enumerate(habits):
+        checkpoints = shown(tmp_path, f"last/{number}")["checkpoints"]
+        pairs = [(*exported(tmp_path, one["checkpoint"]), one["value"]) for one in checkpoints]
+        assert pairs == [(1, 1.25), (3, 0.75), (5, 2.75)], habit
 
 
 def test_a_validation_in_the_background_belongs_to_the_weights_of_its_job(tmp_path):
