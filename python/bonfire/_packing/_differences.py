@@ -32,8 +32,9 @@ def returns_value(code: CodeType | None) -> bool:
     """Whether it has a `return` with anything but None."""
     is_none = False
     for step in dis.get_instructions(code) if code else ():
-        if step.opname.endswith("_CONST") or step.opname.startswith("LOAD_"):
-            is_none = step.opname.endswith("_CONST") and step.argval is None
+        if step.opname.startswith("LOAD_") or step.opname == "RETURN_CONST":
+            # The instruction that loads None differs between versions, but its argument does not.
+            is_none = step.arg is not None and step.argval is None
         if step.opname in ("RETURN_VALUE", "RETURN_CONST") and not is_none:
             return True
     return False

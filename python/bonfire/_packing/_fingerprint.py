@@ -15,9 +15,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, Union
 
-from ._pickling import CACHED, Rules, bytes_of_storage
+from ._pickling import CACHED, Rules, bytes_of_storage, reduce_hint
 
 # These change with the place of a class, or when it is first pickled.
 _INCIDENTAL = {"__dict__", "__weakref__", "__slotnames__", "__firstlineno__"}
@@ -26,6 +26,8 @@ _INCIDENTAL |= {"_abc_impl", "__doc__", "__static_attributes__", "__annotate_fun
 _INCIDENTAL |= {"__pydantic_core_schema__", "__pydantic_parent_namespace__"}
 _INCIDENTAL |= {"__pydantic_validator__", "__pydantic_serializer__", "__signature__"}
 _INCIDENTAL |= {"__pydantic_setattr_handlers__"}
+# From Python 3.14 on, this is the built-in class of `int | None`.
+_UNION: object = Union
 _ADDRESS = "_stop_words_id"
 _ATOMS = {type(None), bool, int, float, complex, str}
 # Of longer lists, only so many texts are noted.
@@ -241,7 +243,7 @@ class Fingerprint:
 
     def _class(self, kind: type) -> Iterator[Any]:
         yield kind.__name__.encode()
-        if kind.__module__ == "builtins":
+        if kind.__module__ == "builtins" or kind is _UNION:
             return
         self.definitions.append(kind)
         yield from (type(kind), kind.__bases__)
@@ -264,7 +266,9 @@ class Fingerprint:
             form = [array.dtype.str, array.shape, array.flags.c_contiguous]
             return [sys.modules["numpy"], form, pickle.PickleBuffer(array)]
         reduce = self._rules.base.dispatch_table.get(kind)
-        parts = reduce(value) if reduce else value.__reduce_ex__(5)
+        parts = (
+            reduce(value) if reduce else reduce_hint(value) or value.__reduce_ex__(5)
+        )
         if isinstance(parts, str):
             return self._named(getattr(value, "__module__", None), parts)
         # The fourth and the fifth are iterators over items.

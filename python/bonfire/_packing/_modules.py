@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import dis
+import functools
 import importlib.util
 import os
 import site
@@ -21,12 +22,17 @@ _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 # What these return is new in each run of a script.
 _OF_RUN = {"time", "now", "utcnow", "today", "strftime", "ctime", "perf_counter"}
 _OF_RUN |= {"monotonic", "uuid1", "uuid4", "getpid", "gethostname", "mkdtemp"}
-# Instructions that begin a function or belong to an import. None has an effect that a module could see.
-_AROUND_IMPORTS = {
-    *("RESUME", "COPY_FREE_VARS", "MAKE_CELL", "RETURN_GENERATOR", "GEN_START"),
-    *("LOAD_CONST", "LOAD_SMALL_INT", "IMPORT_FROM", "STORE_FAST", "STORE_DEREF"),
-    *("POP_TOP", "SWAP", "ROT_TWO", "NOP"),
-}
+# Up to its last import, this function does nothing that a module could see.
+_ONLY_IMPORTS = """
+def outer(free):
+    def sample():
+        pass
+        import a.b.c as d
+        from a import cell
+        import last
+        yield lambda: (free, cell)
+    return sample
+"""
 
 
 class Modules:
@@ -180,7 +186,17 @@ def first_imports(code: CodeType | None) -> Iterator[tuple[str, Any]]:
         # The two values before an import are its number of dots and its names.
         if step.opname == "IMPORT_NAME" and values[-2] == 0:
             yield step.argval, values[-1]
-        elif step.opname in _AROUND_IMPORTS:
+        elif step.opname in _around_imports():
             values.append(step.argval)
         else:
             return
+
+
+@functools.cache
+def _around_imports() -> set[str]:
+    """The instructions that begin a function or belong to an import. Each version of Python has its own."""
+    variables: dict[str, Any] = {}
+    exec(_ONLY_IMPORTS, variables)  # noqa: S102, the text is fixed
+    steps = list(dis.get_instructions(variables["outer"](None)))
+    end = [step.argval for step in steps].index("last")
+    return {step.opname for step in steps[:end]} - {"IMPORT_NAME"}

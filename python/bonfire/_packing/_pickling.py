@@ -11,7 +11,9 @@ import mmap
 import operator
 import pickle
 import sys
+import types
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import IO, Any
@@ -32,6 +34,8 @@ _SINGLE = (
 )
 # pickle would look for such a function by its name.
 CACHED = type(functools.cache(print))
+# From Python 3.15 on, `lazy import` puts such an object in the place of a module.
+_LAZY_IMPORT = getattr(types, "LazyImportType", None)
 
 
 class Call:
@@ -65,13 +69,7 @@ class Rules:
         self.views: dict[int, Any] = {}
         """See `views_among`."""
         modules = sys.modules.copy()
-        self._modules = {id(module): name for name, module in modules.items()}
-        self._modules.pop(id(None), None)
-        self._single = {
-            id(vars(modules[module])[name]): (module, name)
-            for module, name in _SINGLE
-            if module in modules and name in vars(modules[module])
-        }
+        self._note_modules()
         self._bound = {id(vars(modules[name])) for name in bound}
         self._storages: dict[tuple[Any, ...], Call] = {}
         # So that no other storage gets the address of one of these.
@@ -79,6 +77,16 @@ class Rules:
         for name in ("__main__", *bound):
             namespace = Call(vars, Call(importlib.import_module, name))
             self.base.globals_ref[id(vars(modules[name]))] = namespace
+
+    def _note_modules(self) -> None:
+        modules = sys.modules.copy()
+        self._modules = {id(module): name for name, module in modules.items()}
+        self._modules.pop(id(None), None)
+        self._single = {
+            id(vars(modules[module])[name]): (module, name)
+            for module, name in _SINGLE
+            if module in modules and name in vars(modules[module])
+        }
 
     def name_of(self, value: object) -> tuple[str, str] | None:
         """The module and the attribute, if it is a module or exists once. Some modules, such as
@@ -102,8 +110,8 @@ class Rules:
             return marshal.loads, (marshal.dumps(value),)
         if kind is FunctionType:
             return self._function(value)
-        if issubclass(kind, type) and id(value) in self.by_value:
-            return self.cloudpickle._dynamic_class_reduce(value)
+        if issubclass(kind, type):
+            return self._class(value)
         if kind is CACHED and value.__module__ == "__main__":
             cache = Call(
                 functools.partial(functools.lru_cache, **value.cache_parameters())
@@ -113,20 +121,39 @@ class Rules:
             return self.views.get(id(value)) or _array(value)
         if kind.__module__ == "torch.storage" and kind.__name__ == "TypedStorage":
             return self._storage(value)
-        return self.base.reducer_override(value)
+        return reduce_hint(value) or self.base.reducer_override(value)
 
     def _is_registered(self, value: object) -> bool:
         """Whether the user has asked cloudpickle to send this module by value."""
         names = self.cloudpickle.list_registry_pickle_by_value()
         return type(value) is ModuleType and value.__name__.split(".")[0] in names
 
+    def _class(self, kind: type) -> Any:
+        if id(kind) in self.by_value:
+            reduce = self.cloudpickle._dynamic_class_reduce
+        else:
+            reduce = self.base.reducer_override
+        reduced = reduce(kind)
+        if reduced is NotImplemented or not vars(kind).get("__annotate_func__"):
+            return reduced
+        # From Python 3.14 on, cloudpickle only sends the annotations that somebody has read.
+        with suppress(NameError):
+            kind.__annotations__  # noqa: B018
+        return reduce(kind)
+
     def _function(self, function: FunctionType) -> Any:
         if id(function) in self.by_value:
-            reduced = self.base._dynamic_function_reduce(function)
+            reduce = self.base._dynamic_function_reduce
         else:
-            reduced = self.base.reducer_override(function)
-        if reduced is not NotImplemented and id(function.__globals__) in self._bound:
+            reduce = self.base.reducer_override
+        reduced = _reduce_annotated(reduce, function)
+        if reduced is NotImplemented:
+            return reduced
+        if id(function.__globals__) in self._bound:
             reduced[2][1]["__globals__"] = {}
+        elif _resolve_lazy_imports(reduced[2][1]["__globals__"], function):
+            self._note_modules()
+            return _reduce_annotated(reduce, function)
         return reduced
 
     def _storage(self, typed: Any) -> Any:
@@ -149,6 +176,50 @@ class Rules:
             self._storages[key] = Call(operator.methodcaller("untyped_storage"), tensor)
         options = {"wrap_storage": self._storages[key], "dtype": typed.dtype}
         return functools.partial(torch.TypedStorage, **options, _internal=True), ()
+
+
+def _reduce_annotated(reduce: Callable[[Any], Any], function: Any) -> Any:
+    """From Python 3.14 on, annotations may have names that only a type checker knows. Then they are sent as texts."""
+    try:
+        return reduce(function)
+    except NameError:
+        annotate = function.__annotate__
+    library = importlib.import_module("annotationlib")
+    function.__annotations__ = library.get_annotations(
+        function, format=library.Format.STRING
+    )
+    try:
+        return reduce(function)
+    finally:
+        function.__annotate__ = annotate
+
+
+def _resolve_lazy_imports(read: dict[str, Any], function: FunctionType) -> bool:
+    """Does the lazy imports among the variables that a function reads, as a call would. Returns whether there were any."""
+    lazy = [name for name, value in read.items() if type(value) is _LAZY_IMPORT]
+    for name in lazy:
+        function.__globals__[name] = read[name].resolve()
+    # After `lazy import a.b` and `lazy import a.c`, the variable `a` only leads to one of the two.
+    names = set(function.__code__.co_names)
+    for name in sorted(set(getattr(sys, "lazy_modules", ())) - sys.modules.keys()):
+        top, *rest = name.split(".")
+        if rest and top in read and names.issuperset(rest):
+            with suppress(ImportError):  # `lazy from a import b` also notes a.b
+                importlib.import_module(name)
+                lazy.append(name)
+    return bool(lazy)
+
+
+def reduce_hint(value: Any) -> Any:
+    """For the type hints of a script that pickle cannot send. None for any other value."""
+    kind: Any = type(value)
+    if kind.__name__ == "TypeAliasType" and value.__module__ == "__main__":
+        make = functools.partial(kind, type_params=value.__type_params__)
+        return make, (value.__name__, value.__value__)
+    # This name is not defined, and keeps all variables of its module to look itself up later.
+    if kind.__module__ == "annotationlib" and getattr(value, "__globals__", None):
+        return kind, (value.__forward_arg__,)
+    return None
 
 
 def bytes_of_storage(raw: Any) -> Any:

@@ -348,6 +348,15 @@ def _content(settings: Spec, others: Mapping[str, Any], space: Space) -> Spec:
     return content
 
 
+def _signature(function: Callable[..., object]) -> inspect.Signature:
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        # Annotations may have names that only a type checker knows.
+        return inspect.signature(function, annotation_format=Format.STRING)
+    return inspect.signature(function)
+
+
 def _check_arguments(
     function: Callable[..., object], space: Mapping[str, Any], conditional: list[str]
 ) -> None:
@@ -356,7 +365,7 @@ def _check_arguments(
             "tune needs a function that is not async; call asyncio.run in it"
         )
     try:
-        signature = inspect.signature(function)
+        signature = _signature(function)
     except ValueError:
         return  # it has none
     arguments = signature.parameters

@@ -141,6 +141,26 @@ def test_results_that_stay_in_the_trial_are_named(bonfire, tmp_path):
     assert warnings_of(script["reads"], tmp_path) == ""
 
 
+@pytest.mark.parametrize(
+    ("body", "first_imports", "returns_value"),
+    [
+        ("import a; import b.c.d as e; yield", [("a", None), ("b.c.d", None)], False),
+        ("from a import b; import c; yield lambda: (b, x); return", [("a", ("b",)), ("c", None)], False),
+        ("import a; a.x = x; import b; yield; return None", [("a", None)], False),
+        ("print(x); import a; yield; return x", [], True),
+        ("from . import a; import b; return True", [], True),
+        ("yield; return 0", [], True),
+        ("yield; return ''", [], True),
+    ],
+)
+def test_first_imports_and_returns_are_found_in_this_version_of_python(bonfire, body, first_imports, returns_value):
+    script = {}
+    exec(f"def outer(x):\n def objective(): {body}\n return objective", script)
+    code = script["outer"](1).__code__
+    assert list(importlib.import_module("bonfire._packing._modules").first_imports(code)) == first_imports
+    assert importlib.import_module("bonfire._packing._differences").returns_value(code) == returns_value
+
+
 def test_changes_of_libraries_are_named(bonfire, tmp_path, monkeypatch):
     def objective():
         try:
