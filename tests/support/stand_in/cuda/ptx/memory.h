@@ -76,10 +76,14 @@ void copy_within(u64 to, u64 from, u64 bytes);
 // Turns values into stored bytes, or stored bytes into values.
 [[gnu::always_inline]] inline void recode(void *__restrict to, const void *__restrict from,
                                           u64 bytes, Fresh fresh) {
+  // With AVX-512, GCC 12 warns of its own vector loop, which never runs for a small destination.
+#pragma GCC diagnostic push
+#pragma GCC diagnostic ignored "-Wstringop-overflow"
 #pragma GCC unroll 1
   for (u64 i = 0; i < bytes; i++) {
     static_cast<u8 *>(to)[i] = static_cast<const u8 *>(from)[i] ^ fresh;
   }
+#pragma GCC diagnostic pop
 }
 
 [[gnu::always_inline]] inline Storage locate(const char *verb, u64 address, u64 bytes) {
