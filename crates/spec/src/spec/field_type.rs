@@ -163,7 +163,7 @@ impl FieldType {
             }
             FieldType::Text => "text".into(),
             FieldType::Name => {
-                "a name of letters, digits, `-`, `_` and `.`, at most 64, the first a letter or digit"
+                "a name of ASCII letters, digits, `-`, `_` and `.`, at most 64, the first a letter or digit"
                     .into()
             }
             FieldType::Scalar | FieldType::AnyScalarAsText => "a number, text, true or false".into(),

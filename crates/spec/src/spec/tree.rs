@@ -241,6 +241,7 @@ pub(super) fn parse_with(syntax: Syntax, text: &[u8], hint: &str) -> Result<Node
             Err(error) => {
                 let mark = error.marker();
                 let at = position(mark.line(), mark.col());
+                builder.problems.extend(find_odd_space(text, mark.line()));
                 Err(Problem::new(
                     at,
                     "",
@@ -259,6 +260,25 @@ pub(super) fn parse_with(syntax: Syntax, text: &[u8], hint: &str) -> Result<Node
         Some(root) => Ok(root),
         None => fail(start, "the file is empty".into()),
     }
+}
+
+/// Finds a space such as the no-break space of a web page where YAML needs an ordinary space: in
+/// the indentation, after a list's dash, or after a key. The parser fails only in a later line.
+fn find_odd_space(text: &str, last_line: usize) -> Option<Problem> {
+    (1..=last_line).zip(text.lines()).find_map(|(number, line)| {
+        let (index, space) = line
+            .char_indices()
+            .find(|(_, c)| c.is_whitespace() && !c.is_ascii())?;
+        let before = &line[..index];
+        let rest = before.trim_start_matches([' ', '-']);
+        let is_after_key = rest.ends_with(':') && !rest.contains([' ', '#']);
+        let message = format!(
+            "this space is U+{:04X}, which YAML reads as a letter; replace it with an ordinary space",
+            u32::from(space)
+        );
+        let at = position(number, before.chars().count());
+        (rest.is_empty() || is_after_key).then(|| Problem::new(at, "", message))
+    })
 }
 
 fn position(line: usize, column_from_0: usize) -> Pos {
