@@ -436,11 +436,18 @@ mod tests {
     }
 
     #[test]
-    fn example_file_explains_every_key() {
+    fn example_file_has_the_defaults_and_explains_every_key() {
         let text = include_str!("../../configs/worker.toml");
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("token"), "ab".repeat(32)).unwrap();
-        WorkerConfig::from_toml(text, dir.path(), Flags::default()).unwrap();
+        let read = WorkerConfig::from_toml(text, dir.path(), Flags::default()).unwrap();
+        let example = format!("{read:?}");
+        let defaults = WorkerConfig {
+            token_file: read.token_file,
+            ..WorkerConfig::new(read.coordinators, read.token, read.data_dir)
+        };
+        assert_eq!(example, format!("{defaults:?}"));
+
         for key in [
             "name",
             "slots",
