@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 
 cargo fmt --all --check
-rustfmt --check --edition 2024 patches/*/src/lib.rs examples/tch/src/main.rs
+rustfmt --check --edition 2024 patches/*/src/lib.rs crates/linux-only/src/lib.rs examples/tch/src/main.rs
 (cd rust && cargo fmt --check)
 
 ruff() {
