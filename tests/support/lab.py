@@ -15,8 +15,9 @@ from support.waiting import wait_until
 STAND_IN = ROOT / "tests/support/stand_in/nvml.c"
 
 # Records where it runs, and fails where a real program would. Its arguments: its path without an ending, and what it
-# does otherwise.
+# does otherwise. The files of faults and the tests name a GPU without the machine's part of its UUID.
 PROGRAM = """
+CUDA_VISIBLE_DEVICES=$(echo "$CUDA_VISIBLE_DEVICES" | sed 's/-of-[^,]*//g')
 env > $1.env$RANK
 echo "${STAND_IN_FAULTS##*/} $CUDA_VISIBLE_DEVICES" >> $1.starts
 check() {
@@ -37,6 +38,7 @@ class Lab(Fleet):
 
     def start(self, machine: str, gpus: int, *flags: str, before: str = "", slots: int = 2, **variables: str) -> None:
         """Starts a worker, and waits until it is listed. `before`: commands for its shell."""
+        variables.setdefault("STAND_IN_MACHINE", machine)
         variables |= {"LD_LIBRARY_PATH": str(self.folder), "STAND_IN_GPUS": ",".join(["80"] * gpus)}
         variables |= {"STAND_IN_FAULTS": str(self.fault(machine, "")), "BONFIRE_TOKEN": self.token}
         inherited = {name: value for name, value in os.environ.items() if name != "CUDA_VISIBLE_DEVICES"}

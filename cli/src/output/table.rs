@@ -415,9 +415,12 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
 /// The number of GPUs, and the load of each, such as `2 (93% 0%)`. A load that cannot be read is
 /// `?`.
 fn gpu_loads(worker: &WorkerDocument) -> String {
-    let load = |device: &&str| match worker.gpus.iter().find(|gpu| gpu.device == *device) {
-        Some(gpu) => format!("{}%", gpu.load_percent),
-        None => "?".to_owned(),
+    let load = |device: &&str| {
+        let gpu = worker.gpus.iter().find(|gpu| gpu.device == *device);
+        match gpu.and_then(|gpu| gpu.load_percent) {
+            Some(percent) => format!("{percent}%"),
+            None => "?".to_owned(),
+        }
     };
     let loads: Vec<String> = gpus(worker).iter().map(load).collect();
     if worker.gpus.is_empty() {

@@ -1,6 +1,7 @@
 //! Serves the clients of a running program: the client of an interactive job, `trial exec` and
 //! `trial forward`.
 
+mod forwarded;
 mod idle;
 
 use std::io;
@@ -8,7 +9,6 @@ use std::net::{Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::Builder;
 use std::time::{Duration, Instant};
@@ -24,6 +24,7 @@ use bonfire_runtime::protocol::attach::{CLIENT_AWAY_MAX, FromTrial, Open, Termin
 use nix::sys::signal::Signal;
 
 use self::idle::{IdleAction, IdleTimer};
+use crate::activity::Activity;
 use crate::affinity::ClaimedCores;
 use crate::console::{AttachedClientConnection, CommandConsole};
 use crate::poll::READ_INTERVAL;
@@ -51,8 +52,7 @@ pub(super) struct AttachedClients {
     /// The console of an interactive job, and the time at which the job's client was last seen.
     job: Option<(Arc<CommandConsole>, Instant)>,
     hung_up_at: Option<Instant>,
-    /// Whether any client has sent something since the last look.
-    has_input: Arc<AtomicBool>,
+    pub activity: Activity,
     idle: Option<IdleTimer>,
     /// When the job was told to end because it was idle.
     idle_end: Option<Instant>,
@@ -67,7 +67,7 @@ impl AttachedClients {
             served: Vec::new(),
             job: None,
             hung_up_at: None,
-            has_input: Arc::default(),
+            activity: Activity::default(),
             idle: None,
             idle_end: None,
         }
@@ -80,10 +80,10 @@ impl AttachedClients {
     fn next_request(&self, trial: &Trial<'_>) -> Option<ClientRequest> {
         for socket in trial.inbox.take_clients() {
             let requests = self.request_sender.clone();
-            let has_input = Arc::clone(&self.has_input);
+            let activity = self.activity.clone();
             // After an error, the client sees its stream end.
             let _ = Builder::new().spawn(move || {
-                AttachedClientConnection::connect(&socket, has_input)
+                AttachedClientConnection::connect(&socket, activity)
                     .map(|request| requests.send(request).is_ok())
             });
         }
@@ -122,6 +122,11 @@ impl AttachedClients {
         while let Some((client, open)) = self.next_request(target.trial) {
             self.served.retain(|other| other.strong_count() > 0);
             self.served.push(Arc::downgrade(&client));
+            // A forgotten browser tab opens connections too, so for a port only the bytes count.
+            if !matches!(open, Open::Port(_)) {
+                self.activity.note();
+            }
+
             let requester = Arc::clone(&client);
             let served = match (open, &self.job) {
                 _ if self.served.len() > CLIENTS_MAX => Err(io::Error::other(format!(
@@ -179,11 +184,10 @@ impl AttachedClients {
         else {
             return;
         };
-        let is_active =
-            self.has_input.swap(false, Ordering::Relaxed) || !target.trial.inbox.are_gpus_idle();
+        let is_active = self.activity.take() || !target.trial.inbox.is_idle();
         match timer.step(Instant::now(), is_active) {
             Some(IdleAction::Warn { left }) => console.tell(&format!(
-                "this job's GPUs are idle. Without input or work on a GPU, the job ends in {}",
+                "this job's GPUs are idle. Without input, reports or computation, the job ends in {}",
                 Millis(left.as_millis() as u64)
             )),
             Some(IdleAction::End) => {
@@ -320,7 +324,8 @@ impl AttachTarget<'_> {
         let input = Arc::clone(&client);
         let to_server = server.try_clone()?;
         Builder::new().spawn(move || {
-            io::copy(&mut &*input, &mut &to_server).and(to_server.shutdown(Shutdown::Write))
+            forwarded::copy(&input.stream, &to_server, &input.activity)
+                .and(to_server.shutdown(Shutdown::Write))
         })?;
         Builder::new()
             .spawn(move || {

@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Builder;
 
@@ -21,6 +21,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::pty;
 use serde::de::DeserializeOwned;
 
+use crate::activity::Activity;
 use crate::poll::READ_INTERVAL;
 
 const CTRL_D: u8 = 4;
@@ -29,8 +30,7 @@ const CTRL_D: u8 = 4;
 pub(super) struct AttachedClientConnection {
     pub stream: UnixStream,
     send_lock: Mutex<()>,
-    /// Set whenever the client sends something. All clients of a trial share the flag.
-    has_input: Arc<AtomicBool>,
+    pub activity: Activity,
 }
 
 /// Relays the input and output of a command between its pseudo-terminal or pipes and the current
@@ -47,7 +47,7 @@ pub(super) struct CommandConsole {
 impl AttachedClientConnection {
     pub fn connect(
         socket: &BlobSocket,
-        has_input: Arc<AtomicBool>,
+        activity: Activity,
     ) -> Option<(Arc<AttachedClientConnection>, Open)> {
         let mut stream =
             UnixStream::connect_addr(&SocketAddr::from_abstract_name(&socket.name).ok()?).ok()?;
@@ -61,7 +61,7 @@ impl AttachedClientConnection {
         let client = Arc::new(AttachedClientConnection {
             stream,
             send_lock: Mutex::default(),
-            has_input,
+            activity,
         });
         client.next_frame().map(|open| (client, open))
     }
@@ -74,7 +74,7 @@ impl AttachedClientConnection {
     }
 
     fn next_frame<T: DeserializeOwned>(&self) -> Option<T> {
-        let mut input = self;
+        let mut input = &self.stream;
         let mut length = [0; 4];
         input.read_exact(&mut length).ok()?;
         let mut frame = vec![
@@ -84,14 +84,6 @@ impl AttachedClientConnection {
         ];
         input.read_exact(&mut frame).ok()?;
         postcard::from_bytes(&frame).ok()
-    }
-}
-
-impl Read for &AttachedClientConnection {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = (&self.stream).read(buffer)?;
-        self.has_input.fetch_or(count > 0, Ordering::Relaxed);
-        Ok(count)
     }
 }
 
@@ -188,6 +180,7 @@ impl CommandConsole {
         }
         let read = move || {
             while let Some(message) = client.next_frame() {
+                client.activity.note();
                 match message {
                     ToTrial::Resize { rows, columns } => console
                         .terminal

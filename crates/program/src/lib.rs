@@ -3,6 +3,7 @@
 //!
 //! [`ProgramRunner`] is the only entry point. `README.md` says which module owns which state.
 
+mod activity;
 mod affinity;
 mod attach;
 mod console;

@@ -278,6 +278,10 @@ impl TryFrom<pb::WorkerInfo> for WorkerInfo {
 
 impl From<WorkerStatus> for pb::WorkerStatus {
     fn from(status: WorkerStatus) -> pb::WorkerStatus {
+        let (gpus, gpus_without_load): (Vec<GpuLoad>, Vec<GpuLoad>) = status
+            .gpus
+            .into_iter()
+            .partition(|gpu| gpu.load_percent.is_some());
         let (preparing, loading) = super::loading::separate(status.loading);
         pb::WorkerStatus {
             attempts: status.attempts.into_iter().map(Into::into).collect(),
@@ -303,7 +307,8 @@ impl From<WorkerStatus> for pb::WorkerStatus {
                 .collect(),
             unreachable: status.unreachable.into_iter().map(Into::into).collect(),
             listening: status.listening.into_iter().map(Into::into).collect(),
-            gpus: status.gpus.into_iter().map(Into::into).collect(),
+            gpus: gpus.into_iter().map(Into::into).collect(),
+            gpus_without_load: gpus_without_load.into_iter().map(Into::into).collect(),
             job_time: status
                 .job_time
                 .map(|JobTime { left_ms, total_ms }| pb::JobTime { left_ms, total_ms }),
@@ -318,7 +323,11 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
         check_max("status.preparing", m.preparing.len(), RUNNING_MAX)?;
         check_max("status.loading", m.loading.len(), RUNNING_MAX)?;
         check_max("status.listening", m.listening.len(), RUNNING_MAX)?;
-        check_max("status.gpus", m.gpus.len(), SLOTS_MAX)?;
+        check_max(
+            "status.gpus",
+            m.gpus.len() + m.gpus_without_load.len(),
+            SLOTS_MAX,
+        )?;
         check_max("status.uploading", m.uploading.len(), RUNNING_MAX)?;
         check_max("status.runs", m.runs.len(), RUNNING_MAX)?;
         check_max("status.unstarted", m.unstarted.len(), RUNNING_MAX)?;
@@ -328,6 +337,14 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
             RUNNING_MAX,
         )?;
         check_max("status.unreachable", m.unreachable.len(), RUNNING_MAX)?;
+
+        let mut gpus: Vec<GpuLoad> = convert_all(m.gpus)?;
+        for gpu in m.gpus_without_load {
+            gpus.push(GpuLoad {
+                load_percent: None,
+                ..gpu.try_into()?
+            });
+        }
 
         Ok(WorkerStatus {
             attempts: attempt_ids("status.attempts", m.attempts)?,
@@ -347,7 +364,7 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
             waiting_for_disk: attempt_ids("status.waiting_for_disk", m.waiting_for_disk)?,
             unreachable: convert_all(m.unreachable)?,
             listening: convert_all(m.listening)?,
-            gpus: convert_all(m.gpus)?,
+            gpus,
         })
     }
 }
@@ -412,9 +429,10 @@ impl From<GpuLoad> for pb::GpuLoad {
     fn from(gpu: GpuLoad) -> pb::GpuLoad {
         pb::GpuLoad {
             device: gpu.device,
-            load_percent: gpu.load_percent,
+            load_percent: gpu.load_percent.unwrap_or(0),
             memory_used_bytes: gpu.memory_used_bytes,
             memory_bytes: gpu.memory_bytes,
+            has_foreign_process: gpu.has_foreign_process,
         }
     }
 }
@@ -424,9 +442,10 @@ impl TryFrom<pb::GpuLoad> for GpuLoad {
     fn try_from(m: pb::GpuLoad) -> Result<GpuLoad, WireError> {
         Ok(GpuLoad {
             device: text("gpu.device", m.device, NAME_BYTES_MAX)?,
-            load_percent: m.load_percent,
+            load_percent: Some(m.load_percent),
             memory_used_bytes: m.memory_used_bytes,
             memory_bytes: m.memory_bytes,
+            has_foreign_process: m.has_foreign_process,
         })
     }
 }

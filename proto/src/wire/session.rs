@@ -262,12 +262,15 @@ mod tests {
                 left_ms: 4,
                 total_ms: 8,
             }),
-            gpus: vec![GpuLoad {
-                device: "cuda:0".into(),
-                load_percent: 93,
-                memory_used_bytes: 1 << 30,
-                memory_bytes: 1 << 34,
-            }],
+            gpus: [Some(93), None]
+                .map(|load_percent| GpuLoad {
+                    device: "cuda:0".into(),
+                    load_percent,
+                    memory_used_bytes: 1 << 30,
+                    memory_bytes: 1 << 34,
+                    has_foreign_process: true,
+                })
+                .into(),
         };
 
         let info = WorkerInfo {

@@ -21,7 +21,7 @@ const ORDERS: &[(&str, &str)] = &[
     ("crates/engine/src/", "error+numbers device kernels metrics networks+optimise train trees+pretrained+custom builtin predict+export+speed lib"),
     ("crates/runtime/src/", "machine protocol executor lib"),
     ("crates/runtime/src/executor/", "sigterm+outbox+full_disk+blob_client inbox trial peers"),
-    ("crates/program/src/", "error+poll+affinity+shells+folder+team console+here attach+report+step_files save start end lib"),
+    ("crates/program/src/", "error+poll+activity+affinity+shells+folder+team console+here attach+report+step_files save start end lib"),
     ("worker/src/", "launch gpus config agent+executor lib"),
     ("worker/src/agent/", "error+greeting+link+run_as+stacks blobs+slot+health proxy outputs load supervisor unsent folder main_loop mod"),
     ("worker/src/executor/", "allocator+checkpoint_files builtin main mod"),

@@ -2,14 +2,36 @@
 
 import json
 import queue
+import re
+import socket
+import subprocess
 import threading
+from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
+from support.ports import free_ports
 from support.team import team
 from support.tmux import terminal
 from support.waiting import wait_until
+
+SERVER = """
+import socket
+server = socket.create_server(("127.0.0.1", 0))
+print("port", server.getsockname()[1], "is open")
+while True:
+    with server.accept()[0] as client:
+        client.recv(99)
+"""
+
+
+def send(port, message):
+    """Whether the server has taken a message, and closed the connection."""
+    with suppress(OSError), socket.create_connection(("127.0.0.1", port), 10) as connection:
+        connection.sendall(message)
+        connection.shutdown(socket.SHUT_WR)
+        return connection.recv(1) == b""
 
 
 @pytest.fixture(scope="module")
@@ -73,6 +95,49 @@ def test_only_a_shell_without_work_and_keys_ends_and_it_may_save(fleet, tmp_path
         for other in [typed, working]:
             other.press("exit 7", "Enter")
             other.wait_for("exit code 7")
+
+
+def test_reports_and_computation_are_work_but_a_forgotten_tab_is_no_input(fleet, tmp_path):
+    def job(name, code):
+        (tmp_path / f"{name}.py").write_text(code)
+        flags = ["-it", "--gpu=1", f"--name={name}", "--set=resources.labels.name=slow"]
+        return terminal([*fleet.command("run", *flags), "--", "python3", str(tmp_path / f"{name}.py")])
+
+    fleet.start_gpu_worker("slow", [1, 1, 1, 1])
+    until_end = f"import bonfire, os, time\nwhile not os.path.exists('{tmp_path}/end'): "
+    with (
+        job("reports", until_end + "bonfire.log(loss=1); time.sleep(1)") as reports,
+        job("computes", until_end + "sum(range(10**6))") as computes,
+        job("used", SERVER) as used,
+        job("forgotten", SERVER) as forgotten,
+        ExitStack() as running,
+    ):
+
+        def connect(name, shown):
+            port = re.search(r"port (\d+)", shown.wait_for("is open"))[1]
+            [near] = free_ports(1)
+            forward = subprocess.Popen(fleet.command("trial", "forward", f"{name}/0", f"{near}:{port}"))
+            running.callback(forward.wait)
+            running.callback(forward.kill)
+            wait_until(lambda: send(near, b""), process=forward)
+            return near
+
+        ports = connect("used", used), connect("forgotten", forgotten)
+
+        def has_ended_while_tabs_send():
+            send(ports[0], b"\x81\x82maskhi")
+            send(ports[1], b"\x8a\x80mask")
+            send(ports[1], b"GET /api/kernels HTTP/1.1\r\n\r\n")
+            return "exit code" in forgotten.screen()
+
+        wait_until(has_ended_while_tabs_send, 120, details=forgotten.screen)
+        assert "with idle GPUs and no input" in forgotten.screen()
+        # These jobs are older than the forgotten job, which was warned half of the limit ago.
+        assert not any("GPUs are idle" in shown.screen() for shown in [reports, computes, used])
+        (tmp_path / "end").touch()
+        for shown in [reports, computes]:
+            shown.wait_for("exit code 0")
+        fleet.run("sweep", "cancel", "used")
 
 
 def test_a_notification_has_the_owner_the_error_and_a_text_without_markup(fleet):

@@ -71,6 +71,15 @@ def test_a_thousand_gpus_fit_two_screens_and_can_be_narrowed_down(server, page):
     expect(page.locator(".machines .mark")).to_have_count(1000)
 
 
+def test_a_foreign_process_is_shown_on_a_gpu_without_a_job(server, page):
+    foreign = server.folder / "node10-faults/GPU-0a.foreign"
+    cell = page.locator(".gpu").nth(6)
+    foreign.touch()
+    expect(cell).to_contain_text(re.compile(r"busy.*foreign process\s*0 %, 1.0 of 16 GiB"))
+    foreign.unlink()
+    expect(cell).to_contain_text("free")
+
+
 def test_the_page_of_a_step_has_its_neighbours(server, page):
     for name, after in [("middle", "resnet"), ("end", "middle")]:
         server.by("ann", "sweep", "submit", "--name", name, "--after", after, "--", "true")

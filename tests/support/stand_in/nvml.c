@@ -12,7 +12,10 @@
  *   GPU-1a.hangs     questions about its memory do not return
  *   GPU-1a.closed    this process may not open it
  *   GPU-1a.used      a process fills it. The file may have the id of that process
+ *   GPU-1a.foreign   the machine's first process computes on it, with little memory
  *   GPU-1a.load      its load in percent. Without this file, the load is unknown, as for a MIG slice
+ *
+ * Real UUIDs differ between machines. So with STAND_IN_MACHINE=node1, this GPU reports the UUID GPU-1a-of-node1.
  *
  * If the file `calls` exists there, it gets L when the library is loaded, and ( and ) when a session begins and ends. */
 #include <fcntl.h>
@@ -57,6 +60,10 @@ static int fault(const char *subject, const char *kind) {
 }
 
 static int has(const Device *device, const char *kind) { return fault(device->uuid, kind) >= 0; }
+
+static unsigned long long used_bytes(const Device *device) {
+  return has(device, "used") ? memory_bytes() / 8 * 7 : has(device, "foreign") ? memory_bytes() / 16 : 0;
+}
 
 static int find(int number, int slice, Device **found) {
   for (int i = 0; i < count; i++) {
@@ -107,7 +114,8 @@ int nvmlDeviceGetName(Device *device, char *text, unsigned length) {
 }
 
 int nvmlDeviceGetUUID(Device *device, char *text, unsigned length) {
-  snprintf(text, length, "%s", device->uuid);
+  const char *machine = getenv("STAND_IN_MACHINE");
+  snprintf(text, length, "%s%s%s", device->uuid, machine ? "-of-" : "", machine ? machine : "");
   return SUCCESS;
 }
 
@@ -115,16 +123,16 @@ int nvmlDeviceGetMemoryInfo_v2(Device *device, Memory *memory) {
   while (has(device, "hangs")) usleep(50000);
   if (has(device, "unified")) return NOT_SUPPORTED;
   memory->total = memory_bytes();
-  memory->used = has(device, "used") ? memory->total / 8 * 7 : 0;
+  memory->used = used_bytes(device);
   return SUCCESS;
 }
 
 int nvmlDeviceGetComputeRunningProcesses_v3(Device *device, unsigned *length, Process *list) {
-  int pid = fault(device->uuid, "used");
+  int pid = has(device, "foreign") ? 1 : fault(device->uuid, "used");
   unsigned room = *length;
   *length = pid > 0;
   if (*length > room) return TOO_SMALL;
-  if (*length) list[0] = (Process){(unsigned)pid, memory_bytes() / 8 * 7, ~0u, ~0u};
+  if (*length) list[0] = (Process){(unsigned)pid, used_bytes(device), ~0u, ~0u};
   return SUCCESS;
 }
 

@@ -147,7 +147,7 @@ impl Executor {
                 | ExecutorOrder::Meet(_)
                 | ExecutorOrder::Attach(_)
                 | ExecutorOrder::Lend(_)
-                | ExecutorOrder::GpusIdle(_) => {}
+                | ExecutorOrder::Idle(_) => {}
             }
         }
     }

@@ -19,6 +19,8 @@ const READ_INTERVAL: Duration = Duration::from_secs(5);
 const READINGS_MAX: usize = 3;
 /// The interval at which to poll for the driver's answer.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// A lower load without a known process may come from a desktop.
+const FOREIGN_LOAD_PERCENT_MIN: f64 = 10.0;
 
 /// What a driver reports about a GPU. For a MIG slice, that is only the memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -29,6 +31,19 @@ pub struct Reading {
     pub memory_own_bytes: u64,
     pub memory_bytes: Option<u64>,
     pub power_watts: Option<f64>,
+    /// The number of this worker's processes that the driver lists on the GPU.
+    pub own_processes: usize,
+    pub foreign_processes: usize,
+}
+
+impl Reading {
+    /// Whether a process that this worker has not started computes on the GPU.
+    fn has_foreign_process(&self) -> bool {
+        // AMD's driver lists no processes, and in a container NVIDIA's driver may list none. Then
+        // only the load shows a process.
+        let is_loaded = self.load_percent >= Some(FOREIGN_LOAD_PERCENT_MIN);
+        self.foreign_processes > 0 || (self.own_processes == 0 && is_loaded)
+    }
 }
 
 /// The latest answer of the driver about a GPU.
@@ -139,22 +154,12 @@ impl GpuMonitor {
         self.gpus.get(device).map(combined).unwrap_or_default()
     }
 
-    /// The GPUs whose load is known.
+    /// The GPUs about which the driver reports anything.
     pub fn loads(&self) -> Vec<GpuLoad> {
         self.gpus
-            .keys()
-            .filter_map(|device| self.load(device))
+            .iter()
+            .filter_map(|(device, gpu)| load(device, &lock(&gpu.state).readings))
             .collect()
-    }
-
-    fn load(&self, device: &str) -> Option<GpuLoad> {
-        let reading = self.reading(device);
-        Some(GpuLoad {
-            device: device.to_owned(),
-            load_percent: reading.load_percent?.round() as u32,
-            memory_used_bytes: reading.memory_used_bytes.unwrap_or(0),
-            memory_bytes: reading.memory_bytes.unwrap_or(0),
-        })
     }
 
     /// The driver's latest answer about a GPU. `None` before the first answer.
@@ -186,6 +191,22 @@ impl GpuMonitor {
 
 fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn load(device: &str, readings: &VecDeque<Reading>) -> Option<GpuLoad> {
+    let combined = combine(readings);
+    if combined == Reading::default() {
+        return None;
+    }
+    Some(GpuLoad {
+        device: device.to_owned(),
+        load_percent: combined.load_percent.map(|load| load.round() as u32),
+        memory_used_bytes: combined.memory_used_bytes.unwrap_or(0),
+        memory_bytes: combined.memory_bytes.unwrap_or(0),
+        // Only the last reading counts, because the mean still has the load of a trial that has
+        // just ended.
+        has_foreign_process: readings.back().is_some_and(Reading::has_foreign_process),
+    })
 }
 
 fn combine(readings: &VecDeque<Reading>) -> Reading {
@@ -274,9 +295,9 @@ fn read_amd(folder: &Path) -> Reading {
     Reading {
         load_percent: read_number(folder, "gpu_busy_percent").map(|percent| percent as f64),
         memory_used_bytes: read_number(folder, "mem_info_vram_used"),
-        memory_own_bytes: 0,
         memory_bytes: read_number(folder, "mem_info_vram_total"),
         power_watts: microwatts.map(|microwatts| microwatts as f64 / 1e6),
+        ..Reading::default()
     }
 }
 
@@ -314,9 +335,8 @@ mod tests {
         let expected = Reading {
             load_percent: Some(45.0),
             memory_used_bytes: Some(7),
-            memory_own_bytes: 0,
-            memory_bytes: None,
             power_watts: Some(150.0),
+            ..Reading::default()
         };
         assert_eq!(combine(&[idle, Reading::default(), busy].into()), expected);
     }

@@ -310,13 +310,13 @@ fn measure(device: &Device<'_>) -> Result<Reading, NvmlError> {
     };
 
     let processes = device.running_compute_processes().unwrap_or_default();
-    let own_bytes = processes
+    let (own, foreign): (Vec<_>, Vec<_>) = processes
         .iter()
-        .filter(|process| is_descendant(process.pid))
-        .map(|process| match process.used_gpu_memory {
-            UsedGpuMemory::Used(bytes) => bytes,
-            UsedGpuMemory::Unavailable => 0,
-        });
+        .partition(|process| is_descendant(process.pid));
+    let own_bytes = own.iter().map(|process| match process.used_gpu_memory {
+        UsedGpuMemory::Used(bytes) => bytes,
+        UsedGpuMemory::Unavailable => 0,
+    });
 
     let milliwatts = device.power_usage().ok();
     Ok(Reading {
@@ -325,5 +325,7 @@ fn measure(device: &Device<'_>) -> Result<Reading, NvmlError> {
         memory_own_bytes: own_bytes.sum(),
         memory_bytes: memory.map(|memory| memory.total),
         power_watts: milliwatts.map(|milliwatts| f64::from(milliwatts) / 1e3),
+        own_processes: own.len(),
+        foreign_processes: foreign.len(),
     })
 }

@@ -158,7 +158,13 @@ fn gpu_table(rows: &[GpuRow<'_>], width: u16) -> String {
                 .unwrap_or_default()
         }),
         ("GiB", Right, &|row| memory(row.gpu).unwrap_or_default()),
-        ("job", Left, &|row| trials(&row.gpu.jobs)),
+        ("job", Left, &|row| {
+            if row.gpu.has_foreign_process {
+                "foreign process".to_owned()
+            } else {
+                trials(&row.gpu.jobs)
+            }
+        }),
         ("model", Left, &|row| {
             row.gpu.model.clone().unwrap_or_default()
         }),

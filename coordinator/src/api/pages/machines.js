@@ -21,6 +21,7 @@ const STATES = {
 const ownerOf = (job) => job.owner ?? "the fleet";
 const owners = (gpu) => distinct(gpu.jobs.map(ownerOf)).join(", ");
 const stateText = (gpu) => (gpu.state === "idle" ? `idle ${duration(Math.round(gpu.idle_seconds))}` : STATES[gpu.state].name);
+const foreignText = (gpu) => gpu.has_foreign_process && "foreign process";
 const mark = (state) => h("span", { class: `mark is-${state}`, "aria-hidden": "true" }, STATES[state].mark);
 
 function amounts({ load_percent: load, memory_used_bytes: used, memory_bytes: memory }) {
@@ -34,13 +35,15 @@ function cell(gpu) {
     { key: gpu.device, class: `gpu is-${gpu.state}`, title: gpu.model },
     h("div", { class: "state" }, mark(gpu.state), h("span", {}, stateText(gpu)), quiet(gpu.device)),
     gpu.jobs.map((job) => h("div", {}, h("b", {}, ownerOf(job)), " ", trialLink(job.trial))),
+    gpu.has_foreign_process && h("div", {}, foreignText(gpu)),
     gpu.set_aside && h("div", { title: gpu.set_aside }, gpu.set_aside),
     h("div", { class: "amounts" }, quiet(amounts(gpu))),
   );
 }
 
 function smallCell(gpu) {
-  const title = [gpu.device, stateText(gpu), owners(gpu), gpu.jobs[0]?.trial, amounts(gpu), gpu.set_aside].filter(Boolean).join(", ");
+  const user = foreignText(gpu) || owners(gpu);
+  const title = [gpu.device, stateText(gpu), user, gpu.jobs[0]?.trial, amounts(gpu), gpu.set_aside].filter(Boolean).join(", ");
   const attributes = { key: gpu.device, class: `mark is-${gpu.state}`, title, "aria-label": title };
   // The keyboard reaches the same links through the button of the machine.
   const target = gpu.jobs.length > 0 ? { href: trialPath(gpu.jobs[0].trial), tabindex: -1 } : { role: "img" };

@@ -62,7 +62,10 @@ impl Measurements {
                 .iter()
                 .filter(|gpu| devices.contains(&gpu.device.as_str()))
             {
-                let busy = measured * u64::from(gpu.load_percent.min(100)) / 100;
+                let Some(load_percent) = gpu.load_percent else {
+                    continue;
+                };
+                let busy = measured * u64::from(load_percent.min(100)) / 100;
                 let key = (Day::of(time.wall), sweep.owner().map(str::to_owned));
                 self.loads.entry(key).or_default().add(GpuTime {
                     held: 0,
@@ -70,7 +73,7 @@ impl Measurements {
                     busy,
                 });
 
-                if gpu.is_idle() {
+                if gpu.is_idle() == Some(true) {
                     let key = (gpu.device.clone(), attempt);
                     let since = was_idle_since.get(&key).copied().unwrap_or(time.now);
                     self.idle_since.entry(id).or_default().insert(key, since);

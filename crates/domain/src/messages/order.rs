@@ -361,7 +361,7 @@ pub struct WorkerStatus {
     pub unreachable: Vec<Unreachable>,
     /// Members on this worker that are ready, and to which the other members can connect.
     pub listening: Vec<Listening>,
-    /// The GPUs whose load can be read.
+    /// The GPUs about which the driver reports anything.
     pub gpus: Vec<GpuLoad>,
     /// The remaining time, if the worker runs as a cluster job with a time limit.
     pub job_time: Option<JobTime>,
@@ -400,15 +400,21 @@ pub struct Unreachable {
 pub struct GpuLoad {
     /// As in [`SlotInfo`].
     pub device: String,
-    pub load_percent: u32,
+    /// `None` if the driver reports no load, as for a MIG slice.
+    pub load_percent: Option<u32>,
     pub memory_used_bytes: u64,
+    /// 0 if unknown.
     pub memory_bytes: u64,
+    /// Whether a process that the worker has not started computes on the GPU.
+    #[serde(default)]
+    pub has_foreign_process: bool,
 }
 
 impl GpuLoad {
-    /// A display or a monitoring tool causes a load of about one percent.
-    pub fn is_idle(&self) -> bool {
-        self.load_percent <= 1
+    /// `None` if the load is unknown. A display or a monitoring tool causes a load of about one
+    /// percent.
+    pub fn is_idle(&self) -> Option<bool> {
+        self.load_percent.map(|load| load <= 1)
     }
 }
 

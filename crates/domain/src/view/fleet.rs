@@ -31,7 +31,7 @@ pub struct WorkerDocument {
     pub version: String,
     pub numerics: String,
     pub devices: Vec<String>,
-    /// The GPU load from the worker's last heartbeat.
+    /// The GPUs whose load the worker's last heartbeat has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gpus: Vec<GpuLoad>,
     /// When the worker was lost.
@@ -162,7 +162,12 @@ fn worker_document(
             status.map_or(&[], |status| &status.uploading),
         ),
         lacks: lacks.map(str::to_owned).collect(),
-        gpus: status.map(|status| status.gpus.clone()).unwrap_or_default(),
+        gpus: status
+            .iter()
+            .flat_map(|status| &status.gpus)
+            .filter(|gpu| gpu.load_percent.is_some())
+            .cloned()
+            .collect(),
         ..without_attempts(&worker.info, state, reason)
     }
 }

@@ -6,6 +6,7 @@ use super::{WorkerDocument, cordoned_workers, lost_workers, workers};
 use crate::cluster::Cluster;
 use crate::id::{AttemptId, Now};
 use crate::leader::Leader;
+use crate::messages::order::GpuLoad;
 use crate::model::hold::HoldKind;
 use crate::placement::GPU_MODEL;
 
@@ -39,11 +40,15 @@ pub struct GpuCell {
     pub idle_seconds: Option<f64>,
     /// Why no further trial starts on this GPU.
     pub set_aside: Option<String>,
+    /// Whether no job holds the GPU, but a process from outside the fleet computes on the GPU.
+    #[serde(default)]
+    pub has_foreign_process: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GpuState {
+    /// A job causes load on the GPU, or a foreign process computes on it.
     Busy,
     /// A job holds the GPU, but causes no load.
     Idle,
@@ -88,6 +93,9 @@ impl GpuCell {
 
     fn add_job(&mut self, job: JobOnMachine, is_idle: Option<bool>, idle_ms: u64) {
         self.jobs.push(job);
+        // In a container, the driver reports process ids of the host, so the job's own processes
+        // would count as foreign.
+        self.has_foreign_process = false;
         self.state = match is_idle {
             Some(true) => GpuState::Idle,
             Some(false) => GpuState::Busy,
@@ -103,7 +111,11 @@ impl GpuCell {
 pub fn machines(cluster: &Cluster, leader: &Leader, now: Now) -> Vec<MachineDocument> {
     let mut machines = Vec::new();
     for (worker, document) in cluster.workers().zip(workers(cluster, Some(leader))) {
-        let mut machine = without_jobs(&document);
+        let loads = match leader.contact(worker.id()) {
+            Some(contact) if contact.answers() => contact.status.gpus.as_slice(),
+            _ => &[],
+        };
+        let mut machine = without_jobs(&document, loads);
         let idle_ms = |device, holder: AttemptId| {
             leader
                 .idle_ms(now, worker.id(), device, holder)
@@ -117,10 +129,10 @@ pub fn machines(cluster: &Cluster, leader: &Leader, now: Now) -> Vec<MachineDocu
             };
             for device in place.devices(&worker.info) {
                 if let Some(cell) = machine.gpus.iter_mut().find(|cell| cell.device == device) {
-                    let load = document.gpus.iter().find(|load| load.device == device);
+                    let load = loads.iter().find(|load| load.device == device);
                     cell.add_job(
                         job.clone(),
-                        load.map(|load| load.is_idle()),
+                        load.and_then(GpuLoad::is_idle),
                         idle_ms(device, id),
                     );
                 } else {
@@ -137,12 +149,10 @@ pub fn machines(cluster: &Cluster, leader: &Leader, now: Now) -> Vec<MachineDocu
         machines.push(machine);
     }
 
-    machines.extend(lost_workers(cluster, leader).iter().map(without_jobs));
-    machines.extend(
-        cordoned_workers(cluster, Some(leader))
-            .iter()
-            .map(without_jobs),
-    );
+    let absent_workers = lost_workers(cluster, leader)
+        .into_iter()
+        .chain(cordoned_workers(cluster, Some(leader)));
+    machines.extend(absent_workers.map(|worker| without_jobs(&worker, &[])));
     machines.sort_by_cached_key(|machine| natural_sort_key(&machine.worker));
     machines
 }
@@ -156,7 +166,7 @@ fn natural_sort_key(name: &str) -> Vec<(Option<u64>, String)> {
         .collect()
 }
 
-fn without_jobs(worker: &WorkerDocument) -> MachineDocument {
+fn without_jobs(worker: &WorkerDocument, loads: &[GpuLoad]) -> MachineDocument {
     let (cpus, mut gpus): (Vec<&String>, Vec<&String>) =
         worker.devices.iter().partition(|device| *device == "cpu");
     gpus.dedup();
@@ -166,7 +176,7 @@ fn without_jobs(worker: &WorkerDocument) -> MachineDocument {
         reason: worker.reason.clone(),
         gpus: gpus
             .into_iter()
-            .map(|device| cell(worker, device))
+            .map(|device| cell(worker, device, loads))
             .collect(),
         slots: cpus.len() as u32,
         slots_used: 0,
@@ -174,7 +184,7 @@ fn without_jobs(worker: &WorkerDocument) -> MachineDocument {
     }
 }
 
-fn cell(worker: &WorkerDocument, device: &str) -> GpuCell {
+fn cell(worker: &WorkerDocument, device: &str, loads: &[GpuLoad]) -> GpuCell {
     // A GPU that only one sweep avoids is free for all other sweeps.
     let mut holds = worker
         .set_aside
@@ -191,7 +201,8 @@ fn cell(worker: &WorkerDocument, device: &str) -> GpuCell {
             None => state.clone(),
         });
 
-    let load = worker.gpus.iter().find(|load| load.device == device);
+    let load = loads.iter().find(|load| load.device == device);
+    let has_foreign_process = load.is_some_and(|load| load.has_foreign_process);
     let memory = load.filter(|load| load.memory_bytes > 0);
     GpuCell {
         device: device.to_owned(),
@@ -202,14 +213,17 @@ fn cell(worker: &WorkerDocument, device: &str) -> GpuCell {
             .cloned(),
         state: if set_aside.is_some() {
             GpuState::SetAside
+        } else if has_foreign_process {
+            GpuState::Busy
         } else {
             GpuState::Free
         },
         jobs: Vec::new(),
-        load_percent: load.map(|load| load.load_percent),
+        load_percent: load.and_then(|load| load.load_percent),
         memory_used_bytes: memory.map(|load| load.memory_used_bytes),
         memory_bytes: memory.map(|load| load.memory_bytes),
         idle_seconds: None,
         set_aside,
+        has_foreign_process,
     }
 }

@@ -259,9 +259,10 @@ fn the_load_of_gpus_is_shown_while_their_worker_is_connected() {
     let mut story = start(1, "");
     let gpus = vec![GpuLoad {
         device: "cuda:0".to_owned(),
-        load_percent: 93,
+        load_percent: Some(93),
         memory_used_bytes: 1,
         memory_bytes: 2,
+        has_foreign_process: false,
     }];
     let status = WorkerStatus {
         first_unacknowledged: 1,

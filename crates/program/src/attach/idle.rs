@@ -1,4 +1,4 @@
-//! Decides when an interactive job with idle GPUs and no input is warned, and when the job ends.
+//! Decides when an interactive job without work and input is warned, and when the job ends.
 
 use std::time::{Duration, Instant};
 

@@ -58,6 +58,9 @@ impl RunningProgram<'_> {
         let began = now();
         let lines = self.reports.read_lines(has_ended);
         let has_lines = !lines.is_empty();
+        if has_lines {
+            self.clients.activity.note();
+        }
         for line in lines {
             match line {
                 Ok(line) => self.handle_line(line),

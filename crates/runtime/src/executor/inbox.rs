@@ -35,7 +35,7 @@ struct State {
     peers: Option<Vec<Peer>>,
     /// The sockets of clients that want to attach.
     clients: Vec<BlobSocket>,
-    are_gpus_idle: bool,
+    is_idle: bool,
     lent_cores: usize,
 }
 
@@ -68,7 +68,7 @@ impl Inbox {
             // An order to end without a checkpoint overrides an earlier one with a checkpoint.
             ExecutorOrder::End { save } => state.end = Some(state.end.unwrap_or(true) && save),
             ExecutorOrder::Meet(peers) => state.peers = Some(peers),
-            ExecutorOrder::GpusIdle(are_idle) => state.are_gpus_idle = are_idle,
+            ExecutorOrder::Idle(is_idle) => state.is_idle = is_idle,
             ExecutorOrder::Lend(cores) => state.lent_cores = cores,
             ExecutorOrder::Attach(socket) => state.clients.push(socket),
             order => {
@@ -78,7 +78,7 @@ impl Inbox {
                     state.end = None;
                     state.peers = None;
                     state.clients.clear();
-                    state.are_gpus_idle = false;
+                    state.is_idle = false;
                     state.lent_cores = 0;
                 }
                 state.queue.push_back(order);
@@ -134,8 +134,9 @@ impl Inbox {
         std::mem::take(&mut self.lock().clients)
     }
 
-    pub fn are_gpus_idle(&self) -> bool {
-        self.lock().are_gpus_idle
+    /// See [`ExecutorOrder::Idle`].
+    pub fn is_idle(&self) -> bool {
+        self.lock().is_idle
     }
 
     /// See [`ExecutorOrder::Lend`].

@@ -61,9 +61,9 @@ pub enum ExecutorOrder {
     Meet(Vec<Peer>),
     /// A client waits at this socket. Send its secret first; see `attach.rs` for the rest.
     Attach(BlobSocket),
-    /// Whether all GPUs of the attempt are known to be idle. Comes with each measurement of what
-    /// the attempt uses.
-    GpusIdle(bool),
+    /// Whether the attempt is known to compute neither on its GPUs nor on the CPU. Comes with each
+    /// measurement of what an attempt with GPUs uses.
+    Idle(bool),
     /// The number of cores that the attempt may use besides its own, until the next such order.
     Lend(usize),
 }

@@ -8,6 +8,8 @@ use nix::unistd::{SysconfVar, sysconf};
 
 /// Time between two points of the metrics `system.*`.
 const INTERVAL: Duration = Duration::from_secs(15);
+/// Processes that together use less than this percentage of a core count as waiting.
+const BUSY_PERCENT_MIN: f64 = 10.0;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Usage {
@@ -16,6 +18,12 @@ pub struct Usage {
     /// Shared pages count once.
     pub memory_bytes: u64,
     pub pids: Vec<u32>,
+}
+
+impl Usage {
+    pub(crate) fn is_computing(&self) -> bool {
+        self.cpu_percent >= BUSY_PERCENT_MIN
+    }
 }
 
 /// The processor time that was used until a measurement.

@@ -19,9 +19,6 @@ use super::cause::KillReason;
 use super::{CurrentAttempt, Limits, SlotEvent, SlotOrder, SlotState};
 use crate::agent::stacks::collect_stacks;
 
-/// A process that uses less than this percentage of a core counts as waiting.
-const BUSY_PERCENT_MIN: f64 = 10.0;
-
 /// The program that an attempt runs.
 #[derive(Clone)]
 pub(super) struct RunningProgram {
@@ -156,7 +153,7 @@ impl SlotState {
             // In most programs only the first process prints, so CPU use counts as progress for the
             // other members. A deadlock is still noticed, because the first process stops printing.
             let is_silent_by_design = current.program.is_some() && current.id.attempt.member() > 0;
-            if is_silent_by_design && usage.cpu_percent >= BUSY_PERCENT_MIN {
+            if is_silent_by_design && usage.is_computing() {
                 current.last_busy = now;
             }
             if !is_agent_busy {

@@ -27,19 +27,20 @@ impl SlotSupervisors {
         let gpus: Vec<Reading> = devices.iter().map(|gpu| monitor.reading(gpu)).collect();
         self.report_system(slot, id, usage_metrics(id.attempt.member(), usage, &gpus));
         if !devices.is_empty() {
-            self.send_gpu_idleness(slot, id, &devices);
+            self.send_idleness(slot, id, &devices, usage);
         }
     }
 
-    /// Tells the executor whether the attempt's GPUs are idle, because the executor ends an
-    /// interactive job that leaves its GPUs idle. A GPU whose load is unknown counts as busy.
-    fn send_gpu_idleness(&mut self, slot: Slot, id: AttemptId, devices: &[String]) {
+    /// Tells the executor whether the attempt computes neither on its GPUs nor on the CPU, because
+    /// the executor ends an idle interactive job. A GPU whose load is unknown counts as busy.
+    fn send_idleness(&mut self, slot: Slot, id: AttemptId, devices: &[String], usage: &Usage) {
         let loads = self.health.monitor.loads();
-        let are_idle = devices.iter().all(|device| {
+        let are_gpus_idle = devices.iter().all(|device| {
             loads
                 .iter()
-                .any(|gpu| gpu.device == *device && gpu.is_idle())
+                .any(|gpu| gpu.device == *device && gpu.is_idle() == Some(true))
         });
+        let is_idle = are_gpus_idle && !usage.is_computing();
         if let Some((orders, attempt)) = self.orders_and_attempt(slot, id)
             && attempt.folder.is_some()
             && !attempt.has_released_slot
@@ -47,7 +48,7 @@ impl SlotSupervisors {
             send_order(
                 orders,
                 slot,
-                SlotOrder::Executor(ExecutorOrder::GpusIdle(are_idle)),
+                SlotOrder::Executor(ExecutorOrder::Idle(is_idle)),
             );
         }
     }

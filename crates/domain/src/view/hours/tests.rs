@@ -182,9 +182,10 @@ fn the_hours_of_a_month_are_those_of_its_deleted_jobs() {
             let load_percent = u32::from(dice[4] % 25) * u32::from(gpu + 1);
             loads.push(GpuLoad {
                 device: format!("cuda:{gpu}"),
-                load_percent,
+                load_percent: Some(load_percent),
                 memory_used_bytes: 0,
                 memory_bytes: 0,
+                has_foreign_process: false,
             });
             let Some(job) = job else {
                 continue;
