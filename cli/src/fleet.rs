@@ -2,6 +2,7 @@
 
 pub mod backup;
 mod hours;
+pub mod install_nvrtc;
 pub mod open;
 pub mod queue;
 mod repair;

@@ -153,6 +153,7 @@ async fn dispatch(cli: &Cli) -> Outcome {
             Some(WorkerCommand::Check { gpus, speed }) => {
                 fleet::worker_check::check(gpus, *speed).await
             }
+            Some(WorkerCommand::InstallNvrtc) => fleet::install_nvrtc::install().await,
         },
         Command::Validate(args) => apply::validate(global, args).await,
         Command::Sweep(command) => sweep::run(global, command).await,

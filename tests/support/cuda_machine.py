@@ -29,6 +29,11 @@ NETWORKS = [
 ]
 
 
+def has_toolkit() -> bool:
+    """Whether this machine has a CUDA toolkit of its own, which a test cannot hide from a worker."""
+    return any(Path("/usr/local").glob("cuda*")) or Path("/opt/cuda").exists() or Path("/usr/include/cuda.h").exists()
+
+
 def write_spec(folder: Path, kind: str) -> Path:
     """A spec for one trial of a built-in model with its default sizes, on a GPU. An epoch has 12 steps.
 
@@ -104,6 +109,7 @@ class Machine:
             "PATH": f"{sysconfig.get_path('scripts')}:/usr/bin:/bin",
             "LD_LIBRARY_PATH": str(build_stand_ins()),
             "CUDA_PATH": str(build_stand_ins() / "toolkit"),
+            "XDG_DATA_HOME": str(folder / "share"),
             "VK_ICD_FILENAMES": "none",
             "STAND_IN_GPUS": gpus,
             "STAND_IN_FOLDER": str(self.records),

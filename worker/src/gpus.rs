@@ -4,9 +4,12 @@
 mod amd;
 mod cache;
 pub mod check;
+mod claims;
 mod discovery;
+mod install;
 mod monitor;
 mod nvidia;
+mod nvrtc;
 mod probe;
 mod task;
 mod toolkit;
@@ -22,7 +25,9 @@ use bonfire_runtime::machine::slurm::SlurmJob;
 use bonfire_runtime::protocol::frames::LocalGpu;
 use probe::Probe;
 
+pub use claims::GpuClaims;
 pub use discovery::{DiscoveredGpus, current_variables};
+pub use install::{CudaStatus, InstallReport, install_nvrtc};
 pub use monitor::{DriverAnswer, GpuMonitor, Reading};
 pub use nvidia::library::reload as reload_library;
 pub use task::{TASK_ARGUMENT, task_main};
@@ -33,7 +38,7 @@ const HIP_VISIBLE: &str = "HIP_VISIBLE_DEVICES";
 
 const HAS_CUDA: bool = cfg!(feature = "cuda");
 const BUILD_WITH_CUDA: &str = "this machine has an NVIDIA GPU, but this build has no CUDA for built-in models; \
-to get a build with CUDA, run this in a checkout: cargo install --locked --path cli --features cuda";
+in a checkout, run `cargo build --release --locked --features cuda`, and use target/release/bonfire, also for workers";
 
 /// Which GPUs to use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -168,6 +173,30 @@ impl Gpu {
 /// # Errors
 /// The configuration names a GPU that the driver does not have.
 pub async fn find(selection: &Gpus, folder: &Path) -> Result<DiscoveredGpus, String> {
+    let probe = Probe::new(folder);
+    let mut discovered = list(selection, &probe).await?;
+    discovered.gpus = probe.test_all(discovered.gpus).await;
+    Ok(discovered)
+}
+
+/// Like [`find`], but claims the GPUs, and leaves out the GPUs that another worker has claimed.
+///
+/// # Errors
+/// As [`find`].
+pub async fn find_and_claim(
+    selection: &Gpus,
+    folder: &Path,
+    claims: &mut GpuClaims,
+) -> Result<DiscoveredGpus, String> {
+    let probe = Probe::new(folder);
+    let mut discovered = list(selection, &probe).await?;
+    discovered.of_other_workers = claims.claim(&mut discovered.gpus);
+    discovered.gpus = probe.test_all(discovered.gpus).await;
+    Ok(discovered)
+}
+
+/// The selected GPUs, untested.
+async fn list(selection: &Gpus, probe: &Probe) -> Result<DiscoveredGpus, String> {
     let slurm_gpus = match SlurmJob::current() {
         Some(job) if *selection == Gpus::Auto => Some(job.gpus),
         _ => None,
@@ -176,7 +205,6 @@ pub async fn find(selection: &Gpus, folder: &Path) -> Result<DiscoveredGpus, Str
         return Ok(DiscoveredGpus::default());
     }
 
-    let probe = Probe::new(folder);
     let nvidia_gpus = nvidia::list_with_timeout().await;
     let mut all = nvidia_gpus.clone().unwrap_or_default();
     if all.is_empty() {
@@ -197,12 +225,25 @@ pub async fn find(selection: &Gpus, folder: &Path) -> Result<DiscoveredGpus, Str
         (Gpus::Auto, Some(names)) if !has_driver => configured(&[], names)?,
         (Gpus::Auto, _) => visible(all, |name| std::env::var(name).ok()),
     };
-    let gpus = probe.test_all(gpus).await;
-    Ok(DiscoveredGpus { gpus, driver_error })
+    Ok(DiscoveredGpus {
+        gpus,
+        driver_error,
+        of_other_workers: Vec::new(),
+    })
 }
 
-/// Logs what built-in models can do with a worker's GPUs.
-pub fn log(gpus: &[Gpu]) {
+/// Logs which GPUs a worker leaves to others, and what built-in models can do with its own GPUs.
+pub fn log(discovered: &DiscoveredGpus) {
+    let taken = discovered.of_other_workers.iter();
+    let devices: Vec<&str> = taken.map(|taken| taken.device.as_str()).collect();
+    if !devices.is_empty() {
+        tracing::warn!(
+            "this worker leaves out {}, which another worker of the fleet already offers; to divide or share GPUs, start each worker with --gpus",
+            devices.join(", ")
+        );
+    }
+
+    let gpus = &discovered.gpus;
     gpus.iter().for_each(Gpu::log);
     if !HAS_CUDA && gpus.iter().any(Gpu::is_nvidia) {
         tracing::info!("{BUILD_WITH_CUDA}");

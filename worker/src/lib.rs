@@ -20,7 +20,7 @@ pub use bonfire_runtime::machine::{cores, host_name, may_be_shared};
 pub use config::{CheckConfig, ConfigError, ExecutorConfig, Flags, WorkerConfig};
 pub use executor::executor_main;
 pub use gpus::check::{CheckReport, GpuReport, ModelReport, SpeedReport, check_gpus};
-pub use gpus::{Gpus, advice_on_cuda};
+pub use gpus::{CudaStatus, Gpus, InstallReport, advice_on_cuda, install_nvrtc};
 pub use launch::Launch;
 
 /// A slot without an agent, for tests with real executors.

@@ -109,6 +109,11 @@ pub enum WorkerCommand {
         #[arg(long)]
         speed: bool,
     },
+    /// Download the version of CUDA's compiler NVRTC that fits this machine's GPUs and driver into
+    /// ~/.local/share/bonfire, where workers find it. Needs pip or uv, but changes no Python
+    /// environment
+    #[command(after_help = "Examples:\n  bonfire worker install-nvrtc")]
+    InstallNvrtc,
 }
 
 #[derive(Clone, Debug, Args)]

@@ -1,6 +1,7 @@
 //! Runs a sweep in the foreground: starts a local fleet if none is given, shows progress, and
 //! handles Ctrl-C.
 
+pub mod device;
 mod fit;
 mod pools;
 
@@ -287,6 +288,7 @@ impl Foreground {
         let mut following = Following {
             followed: Followed::new(&self.link.fleet, sweep, limit).await,
             interrupt,
+            must_name_gpu: device::uses_gpus(&self.link.fleet, sweep).await,
         };
         loop {
             if let Some(watch) = following.followed.watch(&self.link.fleet).await?
@@ -370,6 +372,9 @@ impl Foreground {
                     let Some(progress) = next? else {
                         return Ok(None);
                     };
+                    if progress.count(TrialState::Running) > 0 {
+                        self.name_gpu(following, display).await;
+                    }
                     display.show(&progress);
                     match (&progress.state, progress.count(TrialState::Running)) {
                         (SweepStatus::Running, 0) if progress.is_blocked => return Ok(Some(EndReason::Blocked)),
@@ -380,6 +385,17 @@ impl Foreground {
                     }
                 }
             }
+        }
+    }
+
+    /// Names the GPU of the first trial that runs. After an error, the next change tries again.
+    async fn name_gpu(&self, following: &mut Following<'_>, display: &Display) {
+        let sweep = following.followed.sweep;
+        if following.must_name_gpu
+            && let Ok(Some(line)) = device::describe_gpu(&self.link.fleet, sweep).await
+        {
+            following.must_name_gpu = false;
+            display.note(&line);
         }
     }
 
@@ -482,4 +498,6 @@ impl Foreground {
 struct Following<'a> {
     followed: Followed<'a>,
     interrupt: Interrupt,
+    /// Whether the sweep trains on GPUs, and no GPU was named yet.
+    must_name_gpu: bool,
 }

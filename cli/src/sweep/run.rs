@@ -17,7 +17,7 @@ use crate::connect::local::is_listening;
 use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept};
 use crate::output::message::{MessageKind, tell};
-use crate::output::{hint, is_json, json, print, print_result, table, warn_always};
+use crate::output::{hint, is_json, json, note, print, print_result, table, warn_always};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 use crate::sweep::{has_files, idle_gpus, optimism, pipeline, refit, resume, spec, unfinished};
 
@@ -232,6 +232,9 @@ async fn start(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Error>
         .map_or(Some(1), |search| search.limit.trials);
     if external {
         front.share_external_trials(&name);
+    }
+    if let Some(line) = super::foreground::device::describe_cpu(&file.spec) {
+        note(line);
     }
     if file.spec.program.is_some() && file.spec.search.is_none() {
         front.show_log(format!("{name}/0"));

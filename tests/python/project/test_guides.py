@@ -1,4 +1,4 @@
-"""Follows the README and the guides. pages.py says how; searches get fewer trials than on the pages."""
+"""Follows the README and the guides. support/pages.py says how; searches get fewer trials than on the pages."""
 
 import csv
 import json
@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from pages import BLOCK, match_output, reading
 from support import needs
 from support.mlflow_servers import OFFLINE, server_python
+from support.pages import BLOCK, match_output, reading
 from support.paths import ROOT
 from support.waiting import wait_until
 

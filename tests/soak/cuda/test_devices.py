@@ -7,18 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from support.cuda_machine import CountingMachine, arithmetic, write_spec
+from support.cuda_machine import CountingMachine, arithmetic, has_toolkit, write_spec
 from support.emulator import WHEELS, build_stand_ins
 from support.paths import ROOT
 from support.waiting import wait_until
 
-INSTALL = "run this, and restart the worker: pip install nvidia-cuda-nvrtc"
+INSTALL = "run this, and restart the worker: bonfire worker install-nvrtc"
 # Without the Python environment that has NVIDIA's wheels.
 NO_PYTHON = "/nonexistent"
-has_no_toolkit = pytest.mark.skipif(
-    any(Path("/usr/local").glob("cuda*")) or Path("/opt/cuda").exists() or Path("/usr/include/cuda.h").exists(),
-    reason="this machine has a CUDA toolkit",
-)
+has_no_toolkit = pytest.mark.skipif(has_toolkit(), reason="this machine has a CUDA toolkit")
 
 
 @pytest.fixture
@@ -136,10 +133,7 @@ def test_a_missing_compiler_is_named_with_its_command(machine):
 def test_a_compiler_that_is_newer_than_the_driver_is_not_used(machine):
     checked = machine("80", STAND_IN_DRIVER="12040").run("worker", "check")
     assert checked.returncode == 1
-    assert (
-        f"NVRTC 12.8 does not fit the driver, which supports CUDA 12.0 to 12.4; {INSTALL}-cu12~=12.4.0"
-        in checked.stdout
-    )
+    assert f"NVRTC 12.8 does not fit the driver, which supports CUDA 12.0 to 12.4; {INSTALL}" in checked.stdout
 
 
 def test_a_missing_driver_library_is_named(machine, tmp_path):
@@ -165,6 +159,7 @@ def test_the_check_has_the_message_of_a_compiler_that_fails(tmp_path, toolkit):
     header.write_text("#error this header is damaged\n")
     checked = CountingMachine(tmp_path, "80", PATH=NO_PYTHON, CUDA_PATH=str(toolkit)).run("worker", "check")
     assert checked.returncode == 1
+    assert f"to try another compiler, {INSTALL}" in checked.stdout
     assert "this header is damaged" in checked.stdout and f"compiler: {toolkit}/lib64" in checked.stdout, checked.stdout
 
 

@@ -87,6 +87,41 @@ def test_a_trial_moves_to_the_cpu_and_back_with_the_state_of_its_optimiser(tmp_p
     runner.check_against_cpu(runner.last_result(), TRUE_F32, ["train.loss", "valid.loss"])
 
 
+def test_a_warm_start_from_the_cpu_has_the_numbers_of_the_cpu(tmp_path):
+    runner = TrialRunner(tmp_path, "75", "mlp", *SGD)
+    runner.remove_dropout()
+    cold = runner.on_cpu("train.epochs=5")
+    runner.machine.output("checkpoint", "export", "last", "start.safetensors")
+    runner.settings.append("model.from=./start.safetensors")
+    warm = runner.on_gpu()
+    assert warm.metrics["train.loss"][0] < 0.8 * cold.metrics["train.loss"][0]
+    runner.check_against_cpu(warm, TRUE_F32)
+
+
+def test_an_exported_checkpoint_of_the_cpu_continues_on_a_gpu(tmp_path):
+    settings = ["optimizer.eps=1e-3", "schedule={kind: constant, warmup: 0}", "train.epochs=2", "train.log_every=1"]
+    runner = TrialRunner(tmp_path, "75", "mlp", *settings)
+    runner.remove_dropout()
+    runner.on_cpu("train.epochs=1")
+    runner.machine.output("checkpoint", "export", "last", "model.safetensors", "--all")
+    runner.machine.output(*runner.arguments(), "--from-checkpoint=model.checkpoint")
+    attempt = runner.machine.last_trial()["attempt_history"][-1]
+    assert attempt["from_step"] == 8 and "CUDA" in attempt["numerics"]
+    runner.check_against_cpu(runner.last_result(), TRUE_F32, ["valid.loss"])
+
+
+@pytest.mark.parametrize(("kind", "key"), [("mlp", "train.accuracy"), ("regression", "train.mae")])
+def test_the_training_metrics_of_an_epoch_cover_the_steps_that_are_not_logged(tmp_path, kind, key):
+    runner = TrialRunner(tmp_path, "75,75", kind, *SGD, "train.epochs=2", "train.virtual_shards=2", "data.batch=34")
+    runner.remove_dropout()
+    expected = runner.on_cpu("train.log_every=1000").metrics
+    for workers in [1, 2]:
+        found = runner.on_gpu("train.log_every=1000", f"resources.workers={workers}").metrics
+        for name in ["train.loss", key]:
+            assert len(found[name]) == 2
+            assert found[name] == pytest.approx(expected[name], rel=TRUE_F32.loss_tolerance)
+
+
 @pytest.mark.parametrize("precision", ["f32", "f16", "bf16"])
 def test_dropout_has_its_rate_and_scale_and_new_masks_for_rows_shards_and_steps(tmp_path, precision):
     """Two steps have two shards of two rows each. A unit's output weights only stay the same if all eight drop it."""

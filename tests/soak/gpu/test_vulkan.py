@@ -3,12 +3,13 @@
 import json
 import signal
 import subprocess
+from pathlib import Path
 
 import pytest
 
-from support.cuda_machine import FAMILIES, write_spec
+from support.cuda_machine import FAMILIES, Machine, has_toolkit, write_spec
 from support.hold import Hold
-from support.paths import BONFIRE
+from support.paths import BONFIRE, ROOT
 from support.tiny_networks import read_weights
 from support.waiting import wait_until
 from vulkan import VARIABLES, bonfire, weights
@@ -80,13 +81,14 @@ def test_two_workers_end_with_the_weights_of_one(tmp_path):
     """Both workers offer the same GPU."""
     run = ["run", write_spec(tmp_path, "mlp"), *CLIPPED, "--set=train.virtual_shards=4", "--set=model.norm=batch"]
     start = {"cwd": tmp_path, "env": VARIABLES, "stdout": subprocess.DEVNULL}
-    processes = [subprocess.Popen([BONFIRE, "up", "--port", "0"], **start)]
+    processes = [subprocess.Popen([BONFIRE, "coordinator", "--port", "0"], **start)]
     try:
         address = tmp_path / "bonfire-data/address"
         wait_until(address.exists, process=processes[0])
+        joining = ["--coordinator", address.read_text().strip(), "--address", "127.0.0.1", "--gpus", "gpu:0"]
+        processes.append(subprocess.Popen([BONFIRE, "worker", *joining], **start))
         bonfire(tmp_path, *run)
         alone = weights(tmp_path)
-        joining = ["--coordinator", address.read_text().strip(), "--address", "127.0.0.1"]
         processes.append(subprocess.Popen([BONFIRE, "worker", *joining], **start))
         bonfire(tmp_path, *run, "--set=resources.workers=2")
         assert "2 workers train it" in bonfire(tmp_path, "trial", "logs", "last")
@@ -95,3 +97,24 @@ def test_two_workers_end_with_the_weights_of_one(tmp_path):
         for process in reversed(processes):
             process.terminate()
             process.wait(60)
+
+
+@pytest.mark.skipif(has_toolkit(), reason="this machine has a CUDA toolkit")
+def test_run_says_why_a_gpu_of_nvidia_trains_with_vulkan(tmp_path):
+    manifest = json.loads(next(Path("/usr/share/vulkan/icd.d").glob("lvp_icd*")).read_text())
+    software = f'-DSOFTWARE_DRIVER="{manifest["ICD"]["library_path"]}"'
+    for source, library in {"vulkan_pci.c": "vulkan.so", "nvml.c": "libnvidia-ml.so.1"}.items():
+        flags = ["-std=gnu2x", "-shared", "-fPIC", "-DPCI_BUS=0x81", software, "-o", tmp_path / library]
+        subprocess.run(["cc", ROOT / "tests/support/stand_in" / source, *flags], check=True)
+    manifest["ICD"]["library_path"] = str(tmp_path / "vulkan.so")
+    (tmp_path / "icd.json").write_text(json.dumps(manifest))
+
+    without_nvrtc = {"PATH": "/nonexistent", "CUDA_PATH": "/nonexistent"}
+    with_vulkan = {"VK_ICD_FILENAMES": str(tmp_path / "icd.json"), "CUBECL_WGPU_DEFAULT_DEVICE": "Cpu"}
+    machine = Machine(tmp_path, "80", **without_nvrtc, **with_vulkan)
+    machine.variables["LD_LIBRARY_PATH"] = f"{tmp_path}:{machine.variables['LD_LIBRARY_PATH']}"
+    done = machine.run("run", write_spec(tmp_path, "linear"))
+    assert done.returncode == 0, done.stderr
+    assert "/0 is training on cuda:0 of " in done.stderr and "(Vulkan with llvmpipe" in done.stderr
+    reason = "cuda:0 trains with Vulkan instead of CUDA, and so without tensor cores: CUDA's compiler NVRTC or its"
+    assert reason in done.stderr and "bonfire worker install-nvrtc" in done.stderr, done.stderr

@@ -39,7 +39,7 @@ use super::slot::SlotEvents;
 use super::supervisor::{SlotSupervisors, TaskResult};
 use super::unsent::{Unsent, UnsentFile};
 use crate::config::WorkerConfig;
-use crate::gpus;
+use crate::gpus::{self, GpuClaims};
 
 /// Time between two ticks of the state machine.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -63,6 +63,7 @@ pub async fn run(
     bonfire_store::open_files::raise_limit();
     bonfire_launch::locked_memory::allow_all();
     let kernels = config.data_dir.join("kernels");
+    let mut claims = GpuClaims::new(&config.gpus, &config.token, &config.coordinators);
 
     // A worker's slots never change. So to add GPUs that appear later, the worker leaves the fleet
     // and joins again as a new worker, under the same name.
@@ -74,13 +75,13 @@ pub async fn run(
         };
 
         config.name = Some(greeting::name(&config, worker));
-        let discover = gpus::find(&config.gpus, &kernels);
+        let discover = gpus::find_and_claim(&config.gpus, &kernels, &mut claims);
         let Some(discovery) = shutdown.run_until_cancelled(discover).await else {
             return Ok(WorkerEnd::Drained);
         };
 
         let discovery = discovery.map_err(WorkerError::Refused)?;
-        gpus::log(&discovery.gpus);
+        gpus::log(&discovery);
 
         let leave = shutdown.child_token();
         let health = Health::start(&config, &discovery, &folder.spool, leave.clone())?;
@@ -212,7 +213,7 @@ impl Agent {
             }
 
             if !is_busy && !shutdown.is_cancelled() && self.health.has_more_gpus() {
-                tracing::info!("the driver has further GPUs now; the worker joins again with them");
+                tracing::info!("further GPUs are available now; the worker joins again with them");
                 self.joins_again = true;
                 shutdown.cancel();
             }

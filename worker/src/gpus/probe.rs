@@ -11,9 +11,9 @@ use bonfire_runtime::protocol::frames::LocalGpu;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
-use super::task::GpuTask;
-use super::toolkit::{self, Toolkit};
-use super::{Gpu, cache, variables};
+use super::task::{GpuTask, GpuTaskError};
+use super::toolkit::{self, INSTALL_ADVICE, Toolkit};
+use super::{Gpu, cache, nvrtc, variables};
 
 type ProbeResult = Result<UsableGpu, ProbeFailure>;
 
@@ -108,12 +108,9 @@ impl Probe {
         gpu
     }
 
-    /// Tries the toolkits that fit the driver, until one works. Another toolkit may support an
-    /// older or newer GPU.
+    /// Tries the toolkits that fit the GPU and its driver, until one works.
     async fn test_with_cuda(&self, position: usize, gpu: &Gpu) -> ProbeResult {
-        let selection = variables(&[&gpu.device], std::slice::from_ref(gpu));
-        let described = GpuTask::DescribeCuda.run::<CudaGpu>(&selection).await;
-        let cuda = described.map_err(|error| ProbeFailure {
+        let cuda = describe_cuda(gpu).await.map_err(|error| ProbeFailure {
             problem: error.text,
             details: error.details,
         })?;
@@ -125,8 +122,13 @@ impl Probe {
         };
         let toolkits = self.toolkits.get_or_init(find).await;
 
+        let fitting: Vec<&Toolkit> = toolkits
+            .iter()
+            .filter(|toolkit| nvrtc::mismatch(toolkit.version, &cuda).is_none())
+            .collect();
+
         let mut first_failure = None;
-        for toolkit in toolkits.iter().filter(|toolkit| toolkit.fits(&cuda)) {
+        for toolkit in &fitting {
             let links = self.folder.join(format!("toolkit-{position}"));
             toolkit
                 .link_into(&links)
@@ -136,7 +138,7 @@ impl Probe {
             let libraries = library_path(&links);
             let folder = cache::folder_for_database(&self.folder);
             let mut variables = cache_variables(&folder.join(format!("nvrtc-{major}.{minor}")));
-            variables.extend(selection.iter().cloned());
+            variables.extend(selection_of(gpu));
             variables.push(("CUDA_PATH".to_owned(), links.display().to_string()));
             variables.push(("LD_LIBRARY_PATH".to_owned(), libraries));
 
@@ -158,7 +160,14 @@ impl Probe {
             }
         }
 
-        Err(first_failure.unwrap_or_else(|| toolkit::explain_missing(&cuda, toolkits).into()))
+        let Some(mut failure) = first_failure else {
+            return Err(toolkit::explain_missing(&cuda, toolkits).into());
+        };
+        // The machine's toolkit may be damaged, or may not know a GPU that is newer than bonfire.
+        if !fitting.iter().any(|toolkit| toolkit.is_own()) {
+            failure.problem += &format!("; to try another compiler, {INSTALL_ADVICE}");
+        }
+        Err(failure)
     }
 
     async fn test_with_vulkan(&self, gpu: &Gpu) -> ProbeResult {
@@ -177,6 +186,16 @@ impl Probe {
         };
         run_test(local, false).await
     }
+}
+
+/// Asks CUDA's driver about a GPU, in a new process.
+pub(super) async fn describe_cuda(gpu: &Gpu) -> Result<CudaGpu, GpuTaskError> {
+    GpuTask::DescribeCuda.run(&selection_of(gpu)).await
+}
+
+/// The environment variables with which a process sees only this GPU.
+fn selection_of(gpu: &Gpu) -> Vec<(String, String)> {
+    variables(&[&gpu.device], std::slice::from_ref(gpu))
 }
 
 /// The worker's `LD_LIBRARY_PATH`, with the libraries of the toolkit in `links` in front.

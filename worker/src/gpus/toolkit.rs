@@ -9,6 +9,8 @@ use std::process::{Command, Stdio};
 
 use bonfire_engine::CudaGpu;
 
+use super::nvrtc::{self, Version};
+
 /// A header or a folder from each of the packages that kernels include.
 const HEADERS: [&str; 3] = ["cuda_runtime.h", "crt/mma.h", "cuda/std"];
 /// The folders of a toolkit's libraries and headers, in the installations of NVIDIA, conda and
@@ -26,10 +28,13 @@ const LAYOUTS: [(&str, &str); 6] = [
 /// file. NVRTC does not need the file.
 const LIBDEVICE: &str = "libdevice/libdevice.10.bc";
 
+pub(super) const INSTALL_ADVICE: &str =
+    "run this, and restart the worker: bonfire worker install-nvrtc";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Toolkit {
-    /// Major and minor version of NVRTC.
-    pub version: (u32, u32),
+    /// The version of NVRTC.
+    pub version: Version,
     libraries: PathBuf,
     headers: Vec<PathBuf>,
     /// The folder with [`LIBDEVICE`], for users' burn projects.
@@ -37,8 +42,8 @@ pub(super) struct Toolkit {
 }
 
 /// The complete toolkits of this machine, in the order in which they are tried: the toolkit that an
-/// environment variable names, the wheels in the Python environment, and the toolkits in the usual
-/// places.
+/// environment variable names, the wheels in [`own_folder`], the wheels in the Python environment,
+/// and the toolkits in the usual places.
 pub(super) fn find_all() -> Vec<Toolkit> {
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
     let explicit_roots: Vec<_> = ["CUDA_PATH", "CUDA_HOME"]
@@ -48,7 +53,20 @@ pub(super) fn find_all() -> Vec<Toolkit> {
     let mut default_roots: Vec<_> = variable("CONDA_PREFIX").into_iter().collect();
     default_roots.extend(children(Path::new("/usr/local"), "cuda"));
     default_roots.extend(["/opt/cuda", "/usr"].map(PathBuf::from));
-    find_in(&explicit_roots, &python_folders(), &default_roots)
+
+    let mut packages = own_folder().map_or_else(Vec::new, |folder| children(&folder, ""));
+    packages.extend(python_folders());
+    find_in(&explicit_roots, &packages, &default_roots)
+}
+
+/// The folder that has a subfolder with NVIDIA's wheels for each version that bonfire has
+/// installed. Machines with different processors may share a home folder.
+pub(super) fn own_folder() -> Option<PathBuf> {
+    let data_home = match std::env::var_os("XDG_DATA_HOME").map(PathBuf::from) {
+        Some(folder) if folder.is_absolute() => folder,
+        _ => std::env::home_dir()?.join(".local/share"),
+    };
+    Some(data_home.join("bonfire/nvrtc").join(std::env::consts::ARCH))
 }
 
 fn find_in(
@@ -169,10 +187,9 @@ impl Toolkit {
         self.libraries.join(format!("libnvrtc.so.{major}"))
     }
 
-    /// Whether the GPU's driver can load this toolkit's kernels. A driver cannot load kernels from
-    /// a compiler that is newer than the driver.
-    pub fn fits(&self, gpu: &CudaGpu) -> bool {
-        (12, 0) <= self.version && self.version <= gpu.driver
+    /// Whether [`install_nvrtc`](super::install_nvrtc) has installed this toolkit.
+    pub fn is_own(&self) -> bool {
+        own_folder().is_some_and(|folder| self.libraries.starts_with(folder))
     }
 
     /// Fills `folder` with symlinks in the layout that burn expects: all headers in `include`,
@@ -209,31 +226,15 @@ fn link(original: &Path, folder: &Path) -> io::Result<()> {
 
 /// Says what is missing if none of the installed `toolkits` fits a GPU, and how to install it.
 pub(super) fn explain_missing(gpu: &CudaGpu, toolkits: &[Toolkit]) -> String {
-    let (major, minor) = gpu.driver;
-    let (packages, version) = match gpu.driver {
-        (..12, _) => {
-            return format!(
-                "NVIDIA's driver supports only CUDA {major}.{minor}; install driver 525 or newer"
-            );
-        }
-        (13.., _) if gpu.capability >= 75 => (["nvrtc", "runtime", "crt", "cccl"], (13, 0)),
-        (12, 7) => (CUDA_12_PACKAGES, (12, 6)), // 12.7 was only a driver
-        driver => (CUDA_12_PACKAGES, driver.min((12, 8))),
-    };
-    let package = |name| format!("nvidia-cuda-{name}~={}.{}.0", version.0, version.1);
-    let packages = packages.map(package).join(" ");
-
-    let problem = match toolkits.first() {
-        Some(Toolkit { version, .. }) => format!(
-            "NVRTC {}.{} does not fit the driver, which supports CUDA 12.0 to {major}.{minor}",
-            version.0, version.1
-        ),
-        None => "CUDA's compiler NVRTC or its headers are missing".to_owned(),
-    };
-    format!("{problem}; run this, and restart the worker: pip install {packages}")
+    if let Err(old_driver) = nvrtc::choose(gpu) {
+        return old_driver;
+    }
+    let problem = toolkits
+        .iter()
+        .find_map(|toolkit| nvrtc::mismatch(toolkit.version, gpu))
+        .unwrap_or_else(|| "CUDA's compiler NVRTC or its headers are missing".to_owned());
+    format!("{problem}; {INSTALL_ADVICE}")
 }
-
-const CUDA_12_PACKAGES: [&str; 4] = ["nvrtc-cu12", "runtime-cu12", "nvcc-cu12", "cccl-cu12"];
 
 #[cfg(test)]
 mod tests {
@@ -333,25 +334,6 @@ mod tests {
                 linked.canonicalize().unwrap(),
                 at(&libraries[0]).canonicalize().unwrap()
             );
-        }
-    }
-
-    #[test]
-    fn the_command_installs_a_compiler_that_fits_driver_and_gpu() {
-        for (capability, driver, expected) in [
-            (80, (11, 8), "install driver 525 or newer"),
-            (80, (12, 2), "pip install nvidia-cuda-nvrtc-cu12~=12.2.0 "),
-            (80, (12, 7), "pip install nvidia-cuda-nvrtc-cu12~=12.6.0 "),
-            (70, (13, 0), "pip install nvidia-cuda-nvrtc-cu12~=12.8.0 "),
-            (90, (13, 2), "pip install nvidia-cuda-nvrtc~=13.0.0 "),
-        ] {
-            let gpu = CudaGpu {
-                name: String::new(),
-                capability,
-                driver,
-            };
-            let text = explain_missing(&gpu, &[]);
-            assert!(text.contains(expected), "{text}");
         }
     }
 }

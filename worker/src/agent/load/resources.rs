@@ -61,19 +61,26 @@ impl Loader {
         if !trains_on_gpu(spec) {
             return Ok(None);
         }
-        if let Some(local) = self.gpu_at(order.slot) {
-            return Ok(Some(local));
-        }
 
         let device = self.device_of(order.slot).to_owned();
         let gpu = self.host.gpus.iter().find(|gpu| gpu.device == device);
-        let problem = gpu
-            .and_then(|gpu| gpu.support.problem.clone())
-            .unwrap_or_default();
-        Err(failed(
-            Failure::Unusable,
-            Unschedulable::UnusableGpu { device, problem },
-        ))
+        let problem = gpu.and_then(|gpu| gpu.support.problem.clone());
+        let Some(local) = self.gpu_at(order.slot) else {
+            let problem = problem.unwrap_or_default();
+            return Err(failed(
+                Failure::Unusable,
+                Unschedulable::UnusableGpu { device, problem },
+            ));
+        };
+
+        // A usable GPU has a problem only if CUDA has failed on it.
+        if let Some(problem) = problem {
+            let text = format!(
+                "{device} trains with Vulkan instead of CUDA, and so without tensor cores: {problem}"
+            );
+            self.warner(order)("vulkan", text);
+        }
+        Ok(Some(local))
     }
 
     /// The GPU of a slot, if built-in models can use that GPU. Only attempts that ask for a GPU get

@@ -22,7 +22,7 @@ from support.waiting import wait_until
 
 BLOCK = re.compile(r"(?:`(?P<file>[\w.]+)`:\n\n)?^```(?P<language>\w*)\n(?P<text>.*?)^```$", re.M | re.S)
 PROMPT = re.compile(r"(\w*)\$ (.*)")
-SERVER = re.compile(r"bonfire (coordinator --|coordinator$|worker |serve |up\b)")
+SERVER = re.compile(r"bonfire (coordinator --|coordinator$|worker --|serve |up\b)")
 NETWORK = "ip link set lo up && mount --bind hosts /etc/hosts && echo ready && exec cat"
 # The parts of an output that differ from run to run. Later commands get the real tokens and names.
 VARYING = re.compile(
@@ -71,6 +71,7 @@ class Reader:
     def __init__(self, folder, enter, environment, running):
         self.folder, self.enter, self.environment, self.running = folder, enter, environment, running
         self.home, self.steps, self.names, self.settings = "laptop", [], {}, {}
+        self.seconds_max = 300
         self.servers = {}
         """The newest process that stays, such as a coordinator, by machine."""
 
@@ -122,7 +123,7 @@ class Reader:
             wait_until(lambda: match_output(shown, printed()) is not None, 60, process=process, details=printed)
             self.servers[command.machine or self.home] = process
         else:
-            assert process.wait(300) == code, f"{command.line}\n{printed()}"
+            assert process.wait(self.seconds_max) == code, f"{command.line}\n{printed()}"
         missing = [line for line in shown if match_output([line], printed()) is None]
         assert not missing, f"{command.line} did not print {missing}\n{printed()}"
         self.names |= match_output(shown, printed())
@@ -156,7 +157,7 @@ class Reader:
     def run(self, line, machine=""):
         """What a line prints that is not on the page."""
         process = self.start(line, machine)
-        assert process.wait(300) == 0, process.log.read_text()
+        assert process.wait(self.seconds_max) == 0, process.log.read_text()
         return process.log.read_text()
 
 
@@ -173,12 +174,12 @@ def kill(process):
 
 
 @contextmanager
-def reading(folder, python):
-    """A reader for whom `bonfire` is the binary under test, and `python3` that in the folder `python`."""
+def reading(folder, python, binary=BONFIRE):
+    """A reader for whom `bonfire` is this binary, and `python3` that in the folder `python`."""
     needs.mounts()
     (folder / "hosts").write_text("127.0.0.1 localhost laptop first second third\n")
     (folder / "bin").mkdir()
-    (folder / "bin/bonfire").symlink_to(Path(BONFIRE).resolve())
+    (folder / "bin/bonfire").symlink_to(Path(binary).resolve())
     environment = {name: value for name, value in os.environ.items() if not re.match("BONFIRE_|(?i:.*_proxy)", name)}
     environment["PATH"] = f"{folder / 'bin'}:{python}:{os.environ['PATH']}:/usr/sbin"
     environment["PYTHONPATH"] = str(MODULE)
