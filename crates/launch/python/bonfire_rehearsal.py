@@ -22,10 +22,7 @@ def _pause(share: float = 1.0) -> None:
     global _pauses
     _pauses += 1
     if _pauses <= _PAUSES_MAX:
-        with (
-            suppress(OSError, ValueError),
-            open(f"{_FOLDER}/pause", encoding="utf-8") as file,
-        ):
+        with suppress(OSError, ValueError), open(f"{_FOLDER}/pause", encoding="utf-8") as file:
             time.sleep(share * float(file.read()))
 
 

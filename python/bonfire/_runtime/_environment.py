@@ -7,7 +7,7 @@ import os
 import threading
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Dict  # noqa: UP035
 
 import bonfire
 
@@ -15,7 +15,7 @@ from ._names import exported
 
 
 @exported
-class _Params(dict[str, Any]):
+class _Params(Dict[str, Any]):  # noqa: UP006, the tests of the hook import this in Python 3.8
     def __missing__(self, name: str) -> Any:
         if not self:
             advice = (
