@@ -7,6 +7,7 @@ pub(crate) mod half;
 mod memory;
 pub(crate) mod numerics;
 pub(crate) mod ordered;
+mod panics;
 pub(crate) mod read;
 #[cfg(feature = "gpu")]
 mod vulkan;
@@ -91,6 +92,10 @@ pub fn test_device(spec: &DeviceSpec) -> Result<bool, TrainError> {
 /// # Errors
 /// The build does not support the device, or the driver cannot open it.
 pub(crate) fn open(device: &DeviceSpec) -> Result<Device, DeviceError> {
+    if HAS_GPU && matches!(device, DeviceSpec::Gpu(_) | DeviceSpec::Cuda(_)) {
+        panics::record();
+    }
+
     let device = match device {
         DeviceSpec::Auto | DeviceSpec::Cpu => Device::flex(),
         #[cfg(feature = "gpu")]
