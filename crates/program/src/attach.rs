@@ -23,6 +23,7 @@ use bonfire_runtime::machine::sockets;
 use bonfire_runtime::protocol::attach::{CLIENT_AWAY_MAX, FromTrial, Open, Terminal};
 use nix::sys::signal::Signal;
 
+use self::forwarded::ForwardedTraffic;
 use self::idle::{IdleAction, IdleTimer};
 use crate::activity::Activity;
 use crate::affinity::ClaimedCores;
@@ -53,6 +54,7 @@ pub(super) struct AttachedClients {
     job: Option<(Arc<CommandConsole>, Instant)>,
     hung_up_at: Option<Instant>,
     pub activity: Activity,
+    forwarded: ForwardedTraffic,
     idle: Option<IdleTimer>,
     /// When the job was told to end because it was idle.
     idle_end: Option<Instant>,
@@ -68,6 +70,7 @@ impl AttachedClients {
             job: None,
             hung_up_at: None,
             activity: Activity::default(),
+            forwarded: ForwardedTraffic::default(),
             idle: None,
             idle_end: None,
         }
@@ -135,7 +138,7 @@ impl AttachedClients {
                 (Open::Exec(words, terminal), _) => {
                     target.exec(&words, terminal.as_ref(), requester)
                 }
-                (Open::Port(port), _) => target.forward(port, requester),
+                (Open::Port(port), _) => target.forward(port, requester, self.forwarded.clone()),
                 (_, Some((console, _))) if console.has_terminal() => console.serve(requester),
                 _ => Err(io::Error::other("it has no terminal")),
             };
@@ -303,7 +306,12 @@ impl AttachTarget<'_> {
         Builder::new().spawn(wait).map(drop)
     }
 
-    fn forward(&self, port: u16, client: Arc<AttachedClientConnection>) -> io::Result<()> {
+    fn forward(
+        &self,
+        port: u16,
+        client: Arc<AttachedClientConnection>,
+        traffic: ForwardedTraffic,
+    ) -> io::Result<()> {
         let open: Vec<_> = (self.processes)()
             .into_iter()
             .flat_map(open_files)
@@ -324,7 +332,8 @@ impl AttachTarget<'_> {
         let input = Arc::clone(&client);
         let to_server = server.try_clone()?;
         Builder::new().spawn(move || {
-            forwarded::copy(&input.stream, &to_server, &input.activity)
+            traffic
+                .copy(&input.stream, &to_server, &input.activity)
                 .and(to_server.shutdown(Shutdown::Write))
         })?;
         Builder::new()

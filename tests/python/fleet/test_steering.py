@@ -1,11 +1,13 @@
 """What the operator can change while people work, and what a notification says."""
 
 import json
+import os
 import queue
 import re
 import socket
 import subprocess
 import threading
+import time
 from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
@@ -125,9 +127,9 @@ def test_reports_and_computation_are_work_but_a_forgotten_tab_is_no_input(fleet,
         ports = connect("used", used), connect("forgotten", forgotten)
 
         def has_ended_while_tabs_send():
-            send(ports[0], b"\x81\x82maskhi")
-            send(ports[1], b"\x8a\x80mask")
-            send(ports[1], b"GET /api/kernels HTTP/1.1\r\n\r\n")
+            send(ports[0], b"\x81\x82" + os.urandom(6))
+            send(ports[1], b"\x8a\x80" + os.urandom(4))
+            send(ports[1], b"PUT /layout?%d HTTP/1.1\r\n\r\n{}" % time.time_ns())
             return "exit code" in forgotten.screen()
 
         wait_until(has_ended_while_tabs_send, 120, details=forgotten.screen)
