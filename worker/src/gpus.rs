@@ -190,7 +190,7 @@ pub async fn find_and_claim(
 ) -> Result<DiscoveredGpus, String> {
     let probe = Probe::new(folder);
     let mut discovered = list(selection, &probe).await?;
-    discovered.of_other_workers = claims.claim(&mut discovered.gpus);
+    discovered.of_other_workers = claims.claim(&mut discovered.gpus).await;
     discovered.gpus = probe.test_all(discovered.gpus).await;
     Ok(discovered)
 }
@@ -234,12 +234,11 @@ async fn list(selection: &Gpus, probe: &Probe) -> Result<DiscoveredGpus, String>
 
 /// Logs which GPUs a worker leaves to others, and what built-in models can do with its own GPUs.
 pub fn log(discovered: &DiscoveredGpus) {
-    let taken = discovered.of_other_workers.iter();
-    let devices: Vec<&str> = taken.map(|taken| taken.device.as_str()).collect();
-    if !devices.is_empty() {
+    if !discovered.of_other_workers.is_empty() {
         tracing::warn!(
-            "this worker leaves out {}, which another worker of the fleet already offers; to divide or share GPUs, start each worker with --gpus",
-            devices.join(", ")
+            "this worker leaves out {}, which another worker of the fleet already offers; \
+             stop that worker and restart this one, or restart both with --gpus to divide or share the GPUs",
+            discovered.of_other_workers.join(", ")
         );
     }
 

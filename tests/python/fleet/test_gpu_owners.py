@@ -22,17 +22,20 @@ def cells(lab):
     return [gpu for machine in lab.json("top")["machines"] for gpu in machine["gpus"]]
 
 
-def test_a_second_worker_gets_the_gpus_only_when_the_first_has_gone(lab):
+def test_the_first_worker_of_a_machine_has_its_gpus_also_after_a_restart(lab):
     lab.start("first", 2, **ON_ONE_MACHINE)
     lab.start("second", 2, **ON_ONE_MACHINE)
     assert [offered(lab, "first"), offered(lab, "second")] == [["cuda:0", "cuda:1"], []]
     assert len(cells(lab)) == 2
     assert "leaves out cuda:0, cuda:1, which another worker" in lab.log_of("second").read_text()
+    assert "gpus-of-another-worker=cuda:0, cuda:1" in lab.run("fleet", "list")
 
-    lab.end("first")
-    wait_until(lambda: offered(lab, "second") == ["cuda:0", "cuda:1"], 120)
+    lab.processes["first"].kill()
+    lab.processes["first"].wait()
+    lab.start("first", 2, **ON_ONE_MACHINE)
     lab.submit("job", resources={"gpu": 2})
-    assert lab.complete("job") == ["second GPU-0a,GPU-1a"]
+    assert lab.complete("job") == ["first GPU-0a,GPU-1a"]
+    wait_until(lambda: len(cells(lab)) == 2)
 
 
 def test_only_workers_that_name_a_gpu_share_it(lab):

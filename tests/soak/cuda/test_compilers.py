@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from support.cuda_machine import CountingMachine, has_toolkit
+from support.cuda_machine import CountingMachine, has_toolkit, write_spec
 
 pytestmark = pytest.mark.skipif(has_toolkit(), reason="this machine has a CUDA toolkit")
 
@@ -92,9 +92,23 @@ def test_a_damaged_compiler_is_replaced_with_an_externally_managed_python(tmp_pa
     before = packages()
     (folder,) = install(machine)["installed"]
     Path(folder, "nvidia/cuda_runtime/include/mma.h").write_text("#error this header is damaged\n")
+    Path(folder).with_name(".tmp-of-a-killed-command").mkdir()
     assert install(machine)["installed"] == [folder]
     assert packages() == before and list(Path(folder).parent.iterdir()) == [Path(folder)]
     shutil.rmtree(folder)
+
+
+def test_a_trial_fails_if_its_compiler_is_deleted_under_the_worker(tmp_path):
+    """This GPU computes zeros, so only the check for skipped kernels can fail the trial."""
+    machine = bare_machine(tmp_path, "80")
+    (folder,) = install(machine)["installed"]
+    with machine.fleet():
+        spec = write_spec(tmp_path, "mlp")
+        machine.output("run", spec, "--set=model.hidden=[8]")
+        shutil.rmtree(folder)
+        assert machine.run("run", spec, "--set=model.hidden=[5]").returncode == 1
+        reason = machine.last_trial()["reason"]
+    assert "a kernel was not run" in reason and "nvrtc" in reason, reason
 
 
 @pytest.mark.parametrize(

@@ -13,11 +13,19 @@ use bonfire_domain::spec::Platform;
 use bonfire_runtime::machine::{cores, host_name, memory};
 
 use crate::config::WorkerConfig;
-use crate::gpus::{self, Gpu};
+use crate::gpus::{self, DiscoveredGpus};
+
+/// The label that tells the operator why a worker lacks some GPUs of its machine.
+const GPUS_OF_OTHERS: &str = "gpus-of-another-worker";
 
 /// The description with which the worker registers. Call it only once, because it reads the file of
 /// the running binary.
-pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> WorkerInfo {
+pub fn worker_info(
+    config: &WorkerConfig,
+    worker: WorkerId,
+    discovered: &DiscoveredGpus,
+) -> WorkerInfo {
+    let gpus = &discovered.gpus;
     let slot = |device: &str| SlotInfo {
         device: device.to_owned(),
     };
@@ -27,6 +35,10 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
     }
 
     let mut labels = gpus::labels(gpus);
+    if !discovered.of_other_workers.is_empty() {
+        let devices = discovered.of_other_workers.join(", ");
+        labels.insert(GPUS_OF_OTHERS.to_owned(), devices);
+    }
     if config.programs {
         static PYTHON_VERSION: LazyLock<Option<String>> = LazyLock::new(python_version);
         if let Some(version) = PYTHON_VERSION.clone() {

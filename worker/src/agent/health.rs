@@ -70,10 +70,7 @@ impl Health {
         let at_start = discovery.clone();
         let driver_task = AbortOnDropHandle::new(tokio::spawn(async move {
             let on_error = |error: Option<String>| lock(&shared).error = error;
-            tokio::select! {
-                () = at_start.wait_for_new_gpu(on_error) => {}
-                () = at_start.wait_for_freed_gpu() => {}
-            }
+            at_start.wait_for_new_gpu(on_error).await;
             *lock(&shared) = Driver {
                 error: at_start.driver_error.map(|_| DRIVER_IS_BACK.to_owned()),
                 has_more_gpus: true,

@@ -87,7 +87,7 @@ pub async fn run(
         let health = Health::start(&config, &discovery, &folder.spool, leave.clone())?;
         let info = match &unsent {
             Some(unsent) => unsent.info.clone(),
-            None => greeting::worker_info(&config, worker, &discovery.gpus),
+            None => greeting::worker_info(&config, worker, &discovery),
         };
 
         let span = tracing::error_span!("worker", worker = info.name);
@@ -213,7 +213,7 @@ impl Agent {
             }
 
             if !is_busy && !shutdown.is_cancelled() && self.health.has_more_gpus() {
-                tracing::info!("further GPUs are available now; the worker joins again with them");
+                tracing::info!("the driver has further GPUs now; the worker joins again with them");
                 self.joins_again = true;
                 shutdown.cancel();
             }

@@ -9,12 +9,17 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
 
 use bonfire_domain::Digest;
 use bonfire_proto::Token;
 
 use super::{Gpu, Gpus};
 
+const PREFIX: &str = "bonfire-gpu";
+const TURN_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// A worker that was stopped during its turn must not hold up the others for ever.
+const TURN_TRIES_MAX: u32 = 500;
 /// Maximum number of workers that share a GPU.
 const SHARES_MAX: usize = 64;
 /// The last part of the name of a claim that excludes all others. Shares have numbers there.
@@ -28,15 +33,6 @@ pub struct GpuClaims {
     may_share: bool,
     /// By the identity of the GPU.
     held: BTreeMap<String, Vec<UnixDatagram>>,
-}
-
-/// A GPU that another worker has claimed.
-#[derive(Clone, Debug)]
-pub struct TakenGpu {
-    pub device: String,
-    /// The beginnings of the names of the GPU's claims, one for each key of the fleet.
-    prefixes: Vec<String>,
-    may_share: bool,
 }
 
 impl GpuClaims {
@@ -55,63 +51,60 @@ impl GpuClaims {
         }
     }
 
-    /// Claims GPUs. Removes the GPUs that another worker has claimed from `gpus`, and returns them.
-    pub(super) fn claim(&mut self, gpus: &mut Vec<Gpu>) -> Vec<TakenGpu> {
-        let mut taken = Vec::new();
-        gpus.retain(|gpu| match self.claim_one(gpu) {
-            Ok(()) => true,
-            Err(gpu) => {
-                taken.push(gpu);
-                false
-            }
-        });
-        taken
+    /// Claims GPUs. Removes the GPUs that another worker has claimed from `gpus`, and returns their
+    /// names in the fleet.
+    pub(super) async fn claim(&mut self, gpus: &mut Vec<Gpu>) -> Vec<String> {
+        if gpus.is_empty() {
+            return Vec::new();
+        }
+        let _turn = wait_for_turn().await;
+        let taken = gpus.extract_if(.., |gpu| !self.try_claim(gpu));
+        taken.map(|gpu| gpu.device).collect()
     }
 
-    fn claim_one(&mut self, gpu: &Gpu) -> Result<(), TakenGpu> {
+    fn try_claim(&mut self, gpu: &Gpu) -> bool {
         let Some(identity) = identity(gpu).filter(|identity| !self.held.contains_key(*identity))
         else {
-            return Ok(());
+            return true;
         };
 
         // Every user can read the names, so they must not show the token.
-        let prefix = |key: &String| {
+        let prefix = |key: &str| {
             let digest = Digest::of(format!("{key} {identity}").as_bytes());
-            format!("bonfire-gpu/{}", digest.hex())
+            format!("{PREFIX}/{}", digest.hex())
         };
-        let prefixes: Vec<String> = self.fleet_keys.iter().map(prefix).collect();
-        let sockets: io::Result<Vec<UnixDatagram>> = prefixes
+        let sockets: io::Result<Vec<UnixDatagram>> = self
+            .fleet_keys
             .iter()
-            .map(|prefix| bind_claim(prefix, self.may_share))
+            .map(|key| bind_claim(&prefix(key), self.may_share))
             .collect();
 
         match sockets {
             Ok(sockets) => {
                 self.held.insert(identity.to_owned(), sockets);
-                Ok(())
+                true
             }
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(TakenGpu {
-                device: gpu.device.clone(),
-                prefixes,
-                may_share: self.may_share,
-            }),
+            Err(error) if is_in_use(&error) => false,
             // A security policy may forbid abstract sockets. The machine must keep its GPUs.
             Err(error) => {
                 let device = &gpu.device;
                 tracing::warn!("cannot check whether another worker offers {device}: {error}");
-                Ok(())
+                true
             }
         }
     }
 }
 
-impl TakenGpu {
-    /// Whether the other worker has given up its claim.
-    pub(super) fn is_free(&self) -> bool {
-        let is_claimed =
-            |prefix: &String| is_bound(prefix, EXCLUSIVE) || (!self.may_share && has_share(prefix));
-        !self.prefixes.iter().any(is_claimed)
+/// Lets one worker claim at a time. Otherwise workers that start together would each get some of
+/// the GPUs, and none could run a trial that needs all. `None` if the turn has not come in time.
+async fn wait_for_turn() -> Option<UnixDatagram> {
+    for _ in 0..TURN_TRIES_MAX {
+        match bind(PREFIX, "turn") {
+            Err(error) if is_in_use(&error) => tokio::time::sleep(TURN_RETRY_INTERVAL).await,
+            result => return result.ok(),
+        }
     }
+    None
 }
 
 /// What identifies a GPU on this machine. `None` for a mere number that no driver has confirmed:
@@ -127,13 +120,11 @@ fn identity(gpu: &Gpu) -> Option<&str> {
 }
 
 fn bind_claim(prefix: &str, may_share: bool) -> io::Result<UnixDatagram> {
-    let bind = |part: &str| UnixDatagram::bind_addr(&address(prefix, part)?);
-    let is_in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
     let conflict = || Err(io::ErrorKind::AddrInUse.into());
 
     if may_share {
         let socket = (0..SHARES_MAX)
-            .map(|share| bind(&share.to_string()))
+            .map(|share| bind(prefix, &share.to_string()))
             .find(|socket| !socket.as_ref().is_err_and(is_in_use))
             .unwrap_or_else(conflict)?;
         if is_bound(prefix, EXCLUSIVE) {
@@ -141,16 +132,20 @@ fn bind_claim(prefix: &str, may_share: bool) -> io::Result<UnixDatagram> {
         }
         Ok(socket)
     } else {
-        let socket = bind(EXCLUSIVE)?;
-        if has_share(prefix) {
+        let socket = bind(prefix, EXCLUSIVE)?;
+        if (0..SHARES_MAX).any(|share| is_bound(prefix, &share.to_string())) {
             return conflict();
         }
         Ok(socket)
     }
 }
 
-fn has_share(prefix: &str) -> bool {
-    (0..SHARES_MAX).any(|share| is_bound(prefix, &share.to_string()))
+fn bind(prefix: &str, part: &str) -> io::Result<UnixDatagram> {
+    UnixDatagram::bind_addr(&address(prefix, part)?)
+}
+
+fn is_in_use(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::AddrInUse
 }
 
 fn is_bound(prefix: &str, part: &str) -> bool {
@@ -183,20 +178,16 @@ mod tests {
             let token = Token::from_bits([token; 32]);
             GpuClaims::new(&selection, &token, &[address.to_owned()])
         };
-        let claim = |claims: &mut GpuClaims| claims.claim(&mut vec![Gpu::unlisted(&name)]);
+        let gpu = Gpu::unlisted(&name);
 
         let mut first = start(first);
-        assert!(claim(&mut first).is_empty());
-        assert!(claim(&mut first).is_empty());
+        assert!(first.try_claim(&gpu));
+        assert!(first.try_claim(&gpu));
 
         let mut second = start(second);
-        let taken = claim(&mut second);
-        assert_eq!(taken.is_empty(), is_shared);
-        assert!(!taken.iter().any(TakenGpu::is_free));
-
+        assert_eq!(second.try_claim(&gpu), is_shared);
         drop(first);
-        assert!(taken.iter().all(TakenGpu::is_free));
-        assert!(claim(&mut second).is_empty());
+        assert!(second.try_claim(&gpu));
     }
 
     #[test]
@@ -204,6 +195,30 @@ mod tests {
         for (first, second) in [(false, false), (false, true), (true, false), (true, true)] {
             check((first, 1, "a:1"), (second, 1, "a:1"), first && second);
         }
+    }
+
+    #[test]
+    fn one_of_the_workers_that_start_together_gets_all_gpus() {
+        let machine = bonfire_runtime::machine::random().unwrap();
+        let start = std::sync::Barrier::new(8);
+        let work = || {
+            let mut claims = GpuClaims::new(&Gpus::Auto, &Token::from_bits([1; 32]), &[]);
+            let name = |number| Gpu::unlisted(&format!("GPU-{machine}-{number}"));
+            let mut gpus: Vec<Gpu> = (0..64).map(name).collect();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_time()
+                .build();
+            start.wait();
+            runtime.unwrap().block_on(claims.claim(&mut gpus));
+            start.wait();
+            gpus.len()
+        };
+        let mut counts = std::thread::scope(|scope| {
+            let workers = [work; 8].map(|work| scope.spawn(work));
+            workers.map(|worker| worker.join().unwrap())
+        });
+        counts.sort_unstable();
+        assert_eq!(counts, [0, 0, 0, 0, 0, 0, 0, 64]);
     }
 
     #[test]

@@ -1,16 +1,11 @@
 //! The GPUs that a worker found at startup, and what may have changed since: a driver that starts
-//! late, a lost GPU that returns, a GPU that another worker frees, and CUDA's numbering of the
-//! GPUs.
+//! late, a lost GPU that returns, and CUDA's numbering of the GPUs.
 
 use std::time::Duration;
 
-use super::claims::TakenGpu;
 use super::{Gpu, nvidia, variables};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// A GPU of another worker must be free in this many checks in a row. So a worker that restarts
-/// keeps its GPUs.
-const FREE_CHECKS_MIN: u32 = 4;
 
 /// The GPUs of a worker.
 #[derive(Clone, Debug, Default)]
@@ -18,25 +13,11 @@ pub struct DiscoveredGpus {
     pub gpus: Vec<Gpu>,
     /// Set if a driver is installed, but does not start.
     pub driver_error: Option<String>,
-    /// The selected GPUs that other workers of the fleet offer.
-    pub of_other_workers: Vec<TakenGpu>,
+    /// The fleet names of the selected GPUs that another worker of the fleet offers.
+    pub of_other_workers: Vec<String>,
 }
 
 impl DiscoveredGpus {
-    /// Waits until another worker has given up a GPU that this worker would offer.
-    pub async fn wait_for_freed_gpu(&self) {
-        if self.of_other_workers.is_empty() {
-            return std::future::pending().await;
-        }
-
-        let mut free_checks = 0;
-        while free_checks < FREE_CHECKS_MIN {
-            tokio::time::sleep(RETRY_INTERVAL).await;
-            let is_free = self.of_other_workers.iter().any(TakenGpu::is_free);
-            free_checks = if is_free { free_checks + 1 } else { 0 };
-        }
-    }
-
     /// Waits until the driver describes a GPU that it could not describe at startup. If the driver
     /// did not start back then, calls `on_error` with the driver's error after each try.
     pub async fn wait_for_new_gpu(&self, on_error: impl Fn(Option<String>)) {

@@ -2,12 +2,15 @@
 //! Python environment changes, because PyTorch pins its own versions of the same wheels.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use bonfire_domain::spec::DeviceSpec;
+use bonfire_store::Lock;
 use serde::Serialize;
+use tempfile::TempDir;
 use tokio::process::Command;
 
 use super::nvrtc::{self, Version};
@@ -18,6 +21,7 @@ use super::{BUILD_WITH_CUDA, Gpu, Gpus, HAS_CUDA, find, probe, toolkit};
 const INSTALLERS: [&[&str]; 3] = [&["python3", "-m", "pip"], &["pip3"], &["uv", "pip"]];
 const NO_INSTALLER: &str =
     "downloading NVRTC needs pip or uv; on Debian or Ubuntu, first run: apt install python3-pip";
+const STAGING_PREFIX: &str = ".tmp";
 /// The number of lines from the end of an installer's errors that are shown.
 const ERROR_LINES_MAX: usize = 5;
 
@@ -112,7 +116,8 @@ async fn download(version: Version, folder: &Path) -> Result<(), String> {
     let installer = find_installer().await.ok_or(NO_INSTALLER)?;
     let parent = folder.parent().unwrap_or(folder);
     fs::create_dir_all(parent).map_err(cannot_write)?;
-    let staging = tempfile::tempdir_in(parent).map_err(cannot_write)?;
+    let _lock = lock_and_tidy(parent).map_err(cannot_write)?;
+    let staging = TempDir::with_prefix_in(STAGING_PREFIX, parent).map_err(cannot_write)?;
     let wheels = staging.path().join("wheels");
 
     let mut command = command_of(installer);
@@ -143,6 +148,17 @@ async fn download(version: Version, folder: &Path) -> Result<(), String> {
         fs::rename(folder, staging.path().join("replaced")).map_err(cannot_write)?;
     }
     fs::rename(&wheels, folder).map_err(cannot_write)
+}
+
+/// Deletes the staging folders of killed installations, unless another installation is running.
+/// Returns the lock that shows others that this installation is running.
+fn lock_and_tidy(parent: &Path) -> io::Result<File> {
+    if let Ok(_alone) = Lock::EXCLUSIVE.take(parent) {
+        for staging in toolkit::children(parent, STAGING_PREFIX) {
+            fs::remove_dir_all(staging)?;
+        }
+    }
+    Lock::SHARED.waiting().take(parent)
 }
 
 async fn find_installer() -> Option<&'static [&'static str]> {

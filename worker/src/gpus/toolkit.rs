@@ -145,7 +145,7 @@ fn in_wheels(packages: &Path) -> Vec<Toolkit> {
 }
 
 /// The entries of a folder whose names begin with `prefix`, sorted.
-fn children(folder: &Path, prefix: &str) -> Vec<PathBuf> {
+pub(super) fn children(folder: &Path, prefix: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut paths: Vec<PathBuf> = entries
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix))
