@@ -7,6 +7,7 @@ Prints JSON: the time of each step, and the time and validation loss of each epo
 """
 
 import json
+import os
 import sys
 import time
 from pathlib import Path
@@ -48,7 +49,8 @@ def main() -> None:
         dist.all_reduce(loss)
         losses.append((time.perf_counter() - ends[0], loss.item() / 2))
     dist.destroy_process_group()
-    print(json.dumps({"steps": [end - ends[0] for end in ends], "losses": losses}))
+    print(json.dumps({"steps": [end - ends[0] for end in ends], "losses": losses}), flush=True)
+    os._exit(0)  # a normal exit now and then aborts in PyTorch's threads
 
 
 if __name__ == "__main__":
