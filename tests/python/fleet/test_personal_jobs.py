@@ -194,6 +194,15 @@ def test_a_job_continues_with_more_memory(fleet):
     wait_until(lambda: fleet.json("trial", "show", "last/0")["state"] == "completed", 60)
 
 
+SIZES = """
+import os, time
+while True:
+    size = os.get_terminal_size()
+    print(size.lines, size.columns)
+    time.sleep(0.2)
+"""
+
+
 def test_a_terminal_has_keys_signals_and_a_size_and_outlasts_its_coordinator(fleet):
     master, slave = os.openpty()
     termios.tcsetwinsize(master, (30, 100))
@@ -214,7 +223,9 @@ def test_a_terminal_has_keys_signals_and_a_size_and_outlasts_its_coordinator(fle
     press("", "prompt>")
     press("typed=hunter2; stty size\n", "30 100")
     # Before each prompt, readline reads the size and writes it back, which would undo a change at that moment.
-    press("while sleep 0.2; do stty size; done\n", "30 100")
+    # The loop is one process: a loop of bash goes on if Ctrl-C reaches one of its commands just as that command exits.
+    (fleet.folder / "sizes.py").write_text(SIZES)
+    press(f"{sys.executable} {fleet.folder / 'sizes.py'}\n", "30 100")
     termios.tcsetwinsize(master, (41, 133))
     press("", "41 133")
     press("\x03", "prompt>")
