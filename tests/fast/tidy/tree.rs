@@ -26,7 +26,13 @@ impl SourceFile {
 const SKIPPED: &[&str] = &[".git", "dist", ".out", "configs/data", "shared"];
 
 /// The same in any folder, such as that of an example.
-const SKIPPED_NAMES: [&str; 2] = ["target", "bonfire-data"];
+const SKIPPED_NAMES: &[&str] = &[
+    "target",
+    "bonfire-data",
+    ".pytest_cache",
+    ".ruff_cache",
+    ".mypy_cache",
+];
 
 /// The repository's root.
 pub fn root() -> PathBuf {
