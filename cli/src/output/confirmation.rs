@@ -3,7 +3,7 @@
 use bonfire_client::text;
 use bonfire_domain::view::{CandidateDocument, ConfirmationDocument, SweepDocument, TrialStatus};
 
-use super::table;
+use super::{leaderboard, table};
 
 /// A table of the trials that were repeated, and which one has won. `None` before the repeats have
 /// begun.
@@ -47,11 +47,32 @@ pub fn describe(document: &SweepDocument) -> Option<String> {
 
     let header = ["trial", "mean", "95 % interval", "seeds", ""];
     Some(format!(
-        "{} with new seeds:\n{}\n{}\n{model}",
+        "{} with new seeds:\n{}\n{}\n{model}{}",
         text::visible(&document.objective.title()),
         table::table(&header, &[1, 3], confirmation.candidates.iter().map(row)).trim_end(),
-        verdict(confirmation)
+        verdict(confirmation),
+        better_fork(document, confirmation).unwrap_or_default()
     ))
+}
+
+/// Names the best fork if its value is better than the winner's. A fork has no mean over seeds, so
+/// it cannot win.
+fn better_fork(document: &SweepDocument, confirmation: &ConfirmationDocument) -> Option<String> {
+    let winner = confirmation.candidates.first()?;
+    if !confirmation.complete || winner.mean.is_none() {
+        return None;
+    }
+
+    let goal = leaderboard::goal(document);
+    let winner = document.trials.iter().find(|t| t.trial == winner.trial)?;
+    let forks = document.trials.iter().filter(|t| t.parent.is_some());
+    let fork = forks.min_by(|a, b| a.compare(b, goal))?;
+    fork.compare(winner, goal).is_lt().then(|| {
+        format!(
+            "The fork {} has a better value than {}, but forks are not repeated and cannot win. To use the fork, write its name in place of best.\n",
+            fork.trial, winner.trial
+        )
+    })
 }
 
 fn verdict(confirmation: &ConfirmationDocument) -> String {

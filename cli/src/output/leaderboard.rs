@@ -150,14 +150,19 @@ pub fn summary(document: &SweepDocument) -> String {
     )
 }
 
+/// Whether low or high values of the sweep's objective are better.
+pub(super) fn goal(document: &SweepDocument) -> Goal {
+    match document.objective.goal.as_str() {
+        "maximize" => Goal::Maximize,
+        _ => Goal::Minimize,
+    }
+}
+
 /// Trials with a value, best first. Of equal ones, the lower number comes first. Those that break
 /// `search.require` come last. Repeats are left out, and the trials that they have compared come
 /// first, in the order of their means.
 pub fn rank(document: &SweepDocument) -> Vec<&bonfire_domain::view::TrialRow> {
-    let goal = match document.objective.goal.as_str() {
-        "maximize" => Goal::Maximize,
-        _ => Goal::Minimize,
-    };
+    let goal = goal(document);
     let mut ranked: Vec<_> = document
         .trials
         .iter()
