@@ -11,12 +11,12 @@ use clap::error::{ContextKind, ContextValue};
 const NAMES: &[(&str, &str)] = &[
     ("train tune fit srun launch", "run"),
     ("sbatch", "submit"),
-    ("squeue jobs", "queue"),
+    ("squeue sacct jobs", "queue"),
     ("sinfo nodes", "status"),
     ("scancel kill stop", "cancel stop"),
     ("ls ps", "list"),
     ("rm remove", "delete"),
-    ("describe get info", "show"),
+    ("describe get info results best", "show"),
     ("continue restore", "resume"),
     ("suspend", "pause"),
     ("cordon", "close"),
@@ -93,6 +93,7 @@ mod tests {
             ("bonfire resume", "'sweep resume'"),
             ("bonfire --quiet sbatch job.sh", "exists: 'sweep submit'"),
             ("bonfire sweep stop last", "exists: 'cancel'"),
+            ("bonfire sweep results last", "exists: 'show'"),
             ("bonfire trial kill last/0", "exists: 'stop'"),
             ("bonfire swep list", "'sweep'"),
         ] {

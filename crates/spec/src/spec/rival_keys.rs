@@ -3,7 +3,8 @@
 
 use super::fields::SWEEP;
 
-/// Their names, separated by spaces, and the path of our key.
+/// Their names, separated by spaces, and the path of our key. A name with a dot counts only in that
+/// group: `num_workers` means something else in a data loader.
 const KEYS: &[(&str, &str)] = &[
     (
         "batch_size per_device_train_batch_size global_batch_size",
@@ -21,7 +22,7 @@ const KEYS: &[(&str, &str)] = &[
         "max_epochs num_epochs n_epochs num_train_epochs",
         "train.epochs",
     ),
-    ("random_state random_seed", "train.seed"),
+    ("seed random_state random_seed", "train.seed"),
     ("mixed_precision amp fp16 bf16 dtype", "train.precision"),
     ("accelerator", "train.device"),
     (
@@ -55,11 +56,17 @@ const KEYS: &[(&str, &str)] = &[
     ("points_to_evaluate", "search.start"),
     ("gpus num_gpus gres", "resources.gpu"),
     ("cpu cpus num_cpus cpus_per_task", "resources.slots"),
-    ("nodes num_nodes nnodes world_size", "resources.workers"),
+    (
+        "nodes num_nodes nnodes world_size resources.num_workers",
+        "resources.workers",
+    ),
     ("mem", "resources.memory"),
     ("partition constraint", "resources.labels"),
-    ("timeout walltime time_limit", "limits.time"),
-    ("save_steps checkpoint_frequency", "checkpoint.every"),
+    ("timeout walltime time_limit resources.time", "limits.time"),
+    (
+        "save_steps checkpoint_frequency checkpoint.frequency",
+        "checkpoint.every",
+    ),
     ("save_top_k", "checkpoint.keep.best"),
     ("save_total_limit num_to_keep", "checkpoint.keep.last"),
     ("max_failures max_restarts retries", "retry.attempts"),
@@ -82,9 +89,10 @@ const FLAGS: &[(&str, &str)] = &[
 
 /// A suggestion for an unknown path of a sweep, beginning with a semicolon; or an empty text.
 pub(super) fn suggest_for_sweep(path: &str) -> String {
-    let key = path.rsplit('.').next().unwrap_or(path);
-    let key = key.to_lowercase().replace('-', "_");
-    let has_key = |(names, _): &&(&str, &str)| names.split(' ').any(|name| name == key);
+    let plain = path.to_lowercase().replace('-', "_");
+    let key = plain.rsplit('.').next().unwrap_or(&plain);
+    let is_meant = |name| name == key || name == plain;
+    let has_key = |(names, _): &&(&'static str, &str)| names.split(' ').any(is_meant);
 
     if let Some((_, ours)) = KEYS.iter().find(has_key) {
         format!("; did you mean {ours}?")
@@ -119,5 +127,12 @@ mod tests {
             let hint = suggest_for_sweep(path);
             assert!(hint.contains(expected), "{path}: {hint}");
         }
+    }
+
+    #[test]
+    fn a_name_with_two_meanings_is_known_only_in_its_group() {
+        let suggests_workers = |path| suggest_for_sweep(path).contains("resources.workers");
+        assert!(suggests_workers("resources.num_workers"));
+        assert!(!suggests_workers("data.num_workers"));
     }
 }
