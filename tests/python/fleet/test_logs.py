@@ -163,6 +163,8 @@ def test_secrets_of_shells_and_workers_reach_no_log_and_no_webhook(fleet, webhoo
     (fleet.folder / "c.toml").write_text(f'notify = "{url}"')
     fleet.start_coordinator("--config", fleet.folder / "c.toml")
     start_worker(fleet, "worker", "--shared", fleet.folder)
+    # A fleet that has only the other worker would refuse --here.
+    wait_until(lambda: fleet.json("fleet", "list"), details=fleet.logs)
     # The reason has only the end of the output, which here begins within the secret.
     check = 'echo "$OWN_KEY is refused"; exit 1'
     start_worker(fleet, "broken", "--check", check, environment=QUIET | {"OWN_KEY": "PLANTED-" * 100})
