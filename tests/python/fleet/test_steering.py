@@ -8,7 +8,7 @@ import socket
 import subprocess
 import threading
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
@@ -24,7 +24,8 @@ server = socket.create_server(("127.0.0.1", 0))
 print("port", server.getsockname()[1], "is open")
 while True:
     with server.accept()[0] as client:
-        client.recv(99)
+        while client.recv(99):
+            pass
 """
 
 
@@ -34,6 +35,25 @@ def send(port, message):
         connection.sendall(message)
         connection.shutdown(socket.SHUT_WR)
         return connection.recv(1) == b""
+
+
+@contextmanager
+def typing_in_tab(port):
+    """Sends keys over one WebSocket, because a new connection can take seconds on a busy machine."""
+    done = threading.Event()
+
+    def type_keys():
+        while not done.wait(0.2):
+            connection.sendall(b"\x81\x82" + os.urandom(6))
+
+    with socket.create_connection(("127.0.0.1", port), 10) as connection:
+        typist = threading.Thread(target=type_keys)
+        typist.start()
+        try:
+            yield
+        finally:
+            done.set()
+            typist.join()
 
 
 @pytest.fixture(scope="module")
@@ -124,18 +144,18 @@ def test_reports_and_computation_are_work_but_a_forgotten_tab_is_no_input(fleet,
             wait_until(lambda: send(near, b""), process=forward)
             return near
 
-        ports = connect("used", used), connect("forgotten", forgotten)
-
-        def has_ended_while_tabs_send():
-            send(ports[0], b"\x81\x82" + os.urandom(6))
-            send(ports[1], b"\x8a\x80" + os.urandom(4))
-            send(ports[1], b"PUT /layout?%d HTTP/1.1\r\n\r\n{}" % time.time_ns())
+        def has_ended_while_its_tab_sends(port):
+            send(port, b"\x8a\x80" + os.urandom(4))
+            send(port, b"PUT /layout?%d HTTP/1.1\r\n\r\n{}" % time.time_ns())
             return "exit code" in forgotten.screen()
 
-        wait_until(has_ended_while_tabs_send, 120, details=forgotten.screen)
+        with typing_in_tab(connect("used", used)):
+            port = connect("forgotten", forgotten)
+            wait_until(lambda: has_ended_while_its_tab_sends(port), 120, details=forgotten.screen)
         assert "with idle GPUs and no input" in forgotten.screen()
         # These jobs are older than the forgotten job, which was warned half of the limit ago.
-        assert not any("GPUs are idle" in shown.screen() for shown in [reports, computes, used])
+        working = {"reports": reports, "computes": computes, "used": used}
+        assert [name for name, shown in working.items() if "GPUs are idle" in shown.screen()] == []
         (tmp_path / "end").touch()
         for shown in [reports, computes]:
             shown.wait_for("exit code 0")
