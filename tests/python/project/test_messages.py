@@ -73,9 +73,11 @@ FOREIGN = re.compile(
 # Many commands read files, but only these have flags for it.
 READING = "(with init or dataset add: "
 SETTING = re.compile(r"(?<![\w./{$-])[a-z_]+(?:\.[a-z][a-z_0-9]*)+(?![\w(/])")
-# What only begins like a setting: files, a metric, a field of Kubernetes, and a path in a user's JSON.
+# What only begins like a setting: files, a metric, a field of Kubernetes, a path in a user's JSON, and the names
+# that other tools have for our settings.
 NOT_SETTINGS = re.compile(
     r"\.(json|safetensors|onnx|parquet|csv|png|py|md)$|^(train\.loss|resources\.limits|data\.items)$"
+    r"|^(resources\.num_workers|resources\.time|checkpoint\.frequency)$"
 )
 
 
