@@ -18,9 +18,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bonfire_domain::placement::{
-    GPU_MEMORY, GPU_MODEL, GpuSupport, SLOTS_PER_GPU, describe_gpu, is_mig_slice,
+    GPU_MEMORY, GPU_MODEL, GpuSupport, SLOTS_PER_GPU, describe_gpu, gpu_id_label, is_mig_slice,
 };
 use bonfire_engine::HAS_GPU;
+use bonfire_runtime::machine::host_name;
 use bonfire_runtime::machine::slurm::SlurmJob;
 use bonfire_runtime::protocol::frames::LocalGpu;
 use probe::Probe;
@@ -124,6 +125,34 @@ impl Gpu {
             self.pci_address.as_ref()?
         );
         std::fs::read_to_string(file).ok()?.trim().parse().ok()
+    }
+
+    /// What identifies this GPU on this machine. `None` for a mere number that no driver has
+    /// confirmed: Slurm gives each job's first GPU the number 0.
+    fn local_id(&self) -> Option<&str> {
+        if self.has_uuid() {
+            Some(&self.id)
+        } else if self.pci_address.is_some() {
+            self.pci_address.as_deref()
+        } else {
+            self.card.as_ref().map(|_| self.device.as_str())
+        }
+    }
+
+    /// What identifies this GPU among all machines. `None` for a lost GPU, which gets its UUID when
+    /// it is back.
+    fn fleet_id(&self) -> Option<String> {
+        if self.was_lost {
+            None
+        } else if self.has_uuid() {
+            Some(self.id.clone())
+        } else {
+            Some(format!("{} of {}", self.local_id()?, host_name()?))
+        }
+    }
+
+    fn has_uuid(&self) -> bool {
+        self.id.contains('-')
     }
 
     fn is_nvidia(&self) -> bool {
@@ -337,6 +366,10 @@ pub fn labels(gpus: &[Gpu]) -> BTreeMap<String, String> {
     labels.extend(
         gpus.iter()
             .flat_map(|gpu| describe_gpu(&gpu.device, gpu.name.clone(), gpu.memory)),
+    );
+    labels.extend(
+        gpus.iter()
+            .filter_map(|gpu| Some((gpu_id_label(&gpu.device), gpu.fleet_id()?))),
     );
 
     let mut add = |key: &str, value: &dyn Fn(&Gpu) -> Option<String>| {

@@ -36,6 +36,11 @@ pub async fn set_aside(
     let found = target.find(&fleet);
     let silent = found.as_ref().ok().and_then(describe_silence);
     silent.iter().for_each(|text| warn_always(text));
+    if let Ok(found) = &found {
+        let warnings = target.describe_sharing(found, &fleet);
+        warnings.iter().for_each(|text| warn_always(text));
+    }
+
     if is_dry_run {
         let found = found?;
         let unsaved = target.unsaved(&found)?;

@@ -22,6 +22,8 @@ struct Target {
     name: String,
     machine: String,
     gpus: BTreeSet<String>,
+    /// `None` if only a cordon tells of the worker.
+    info: Option<WorkerInfo>,
 }
 
 /// Cordons, drains, quarantines, uncordons or removes a worker, or resumes a pool. Returns the name
@@ -51,26 +53,30 @@ pub(crate) async fn set_admission(
     let at = context.clock.wall();
     let drains_whole_worker = admit == Admit::Drain && device.is_none();
 
-    let command = match admit {
+    let commands = match admit {
         Admit::Remove => return remove(context, target).await,
         Admit::Open => return reopen(context, target, device).await,
-        Admit::Quarantine => Command::Admit {
+        Admit::Quarantine => vec![Command::Admit {
             worker,
             admission: Admission::Quarantined { reason },
             at,
-        },
-        Admit::Close | Admit::Drain => Command::Close(Cordon {
-            worker,
-            name: target.name.clone(),
-            machine: target.machine,
-            device,
-            drains: admit == Admit::Drain,
-            reason,
-            by: user(),
-            since: at,
-        }),
+        }],
+        Admit::Close | Admit::Drain => {
+            let cordon = Cordon {
+                worker,
+                name: target.name.clone(),
+                machine: target.machine,
+                device,
+                drains: admit == Admit::Drain,
+                reason,
+                by: user(),
+                since: at,
+            };
+            let decide = move |view: &View<'_>| close_commands(view, cordon, target.info.as_ref());
+            context.app.read(decide).await?
+        }
     };
-    context.app.propose(command).await?;
+    context.app.propose_all(commands).await?;
 
     if drains_whole_worker {
         context
@@ -84,16 +90,24 @@ pub(crate) async fn set_admission(
     Ok(target.name)
 }
 
+fn close_commands(view: &View<'_>, cordon: Cordon, info: Option<&WorkerInfo>) -> Vec<Command> {
+    let record = match (view.leader, info) {
+        (Some(leader), Some(info)) if !leader.has_older_coordinator() => {
+            view.cluster.identify_cordoned_gpus(&cordon, info)
+        }
+        _ => None,
+    };
+    let mut commands = vec![Command::Close(cordon)];
+    commands.extend(record);
+    commands
+}
+
 async fn reopen(
     context: &Context,
     target: Target,
     device: Option<String>,
 ) -> Result<String, CommandError> {
-    let reopen_worker = |worker| Command::Reopen {
-        worker,
-        device: device.clone(),
-    };
-    context.app.propose(reopen_worker(target.worker)).await?;
+    reopen_worker(context, target.worker, device.clone()).await?;
 
     // The worker's next process may have joined since `target` was read, and taken the cordons.
     let name = target.name.clone();
@@ -103,9 +117,27 @@ async fn reopen(
         && successor.name == target.name
         && successor.machine == target.machine
     {
-        context.app.propose(reopen_worker(successor.worker)).await?;
+        reopen_worker(context, successor.worker, device).await?;
     }
     Ok(target.name)
+}
+
+async fn reopen_worker(
+    context: &Context,
+    worker: WorkerId,
+    device: Option<String>,
+) -> Result<(), CommandError> {
+    let decide = move |view: &View<'_>| {
+        let mut commands = match &device {
+            Some(device) => view.cluster.reopen_for_other_owners(worker, device),
+            None => Vec::new(),
+        };
+        commands.push(Command::Reopen { worker, device });
+        commands
+    };
+    let commands = context.app.read(decide).await?;
+    context.app.propose_all(commands).await?;
+    Ok(())
 }
 
 /// Forgets a worker that is lost or away, together with its cordons.
@@ -141,6 +173,7 @@ fn find_target(view: &View<'_>, text: &str) -> Result<Target, selector::SelectEr
         name: info.name.clone(),
         machine: machine_of(info).to_owned(),
         gpus: info.slots.iter().map(|slot| slot.device.clone()).collect(),
+        info: Some(info.clone()),
     };
 
     let mut targets: Vec<Target> = cluster
@@ -164,6 +197,7 @@ fn find_target(view: &View<'_>, text: &str) -> Result<Target, selector::SelectEr
                 name: cordon.name.clone(),
                 machine: cordon.machine.clone(),
                 gpus: cordon.device.iter().cloned().collect(),
+                info: None,
             }),
         }
     }

@@ -1,5 +1,8 @@
 //! Closes, drains and resumes a worker or one of its GPUs, and says what that means for its trials.
 
+use std::collections::BTreeSet;
+
+use bonfire_domain::placement::gpu_id;
 use bonfire_domain::view::selector;
 use bonfire_domain::view::{FleetDocument, HoldDocument, UnsavedDocument, WorkerDocument};
 
@@ -91,6 +94,10 @@ pub fn describe_silence(worker: &WorkerDocument) -> Option<String> {
     })
 }
 
+fn is_closed(state: &str) -> bool {
+    matches!(state, "closed" | "draining")
+}
+
 impl Target<'_> {
     /// Finds the worker as the coordinator does.
     ///
@@ -138,9 +145,41 @@ impl Target<'_> {
         Ok(all.filter(|one| has_any(&one.devices)).cloned().collect())
     }
 
+    /// A warning for each other worker that shares one of these GPUs, and still uses the GPU.
+    pub fn describe_sharing(self, worker: &WorkerDocument, fleet: &FleetDocument) -> Vec<String> {
+        let devices = worker.devices.iter().filter(|device| self.includes(device));
+        let ids: BTreeSet<&str> = devices
+            .filter_map(|device| gpu_id(&worker.labels, device))
+            .collect();
+
+        let mut warnings = Vec::new();
+        for other in fleet.workers.iter().filter(|other| other.id != worker.id) {
+            let is_open = |device: &String| {
+                let mut holds = other.set_aside.iter().filter(|hold| is_closed(&hold.state));
+                holds.all(|hold| hold.device.as_ref().is_some_and(|held| held != device))
+            };
+            let is_shared =
+                |device: &String| gpu_id(&other.labels, device).is_some_and(|id| ids.contains(id));
+            let devices = other.devices.iter();
+            let mut shared: Vec<&str> = devices
+                .filter(|device| is_shared(device) && is_open(device))
+                .map(String::as_str)
+                .collect();
+            shared.dedup();
+
+            if !shared.is_empty() {
+                let name = &other.worker;
+                let gpus = shared.join(", ");
+                warnings.push(format!(
+                    "the worker {name} shares {gpus}, and still starts trials there; for a repair, run this command also for {name}"
+                ));
+            }
+        }
+        warnings
+    }
+
     /// The trials that still run there; `None` if it is neither closed nor draining.
     pub fn running(self, worker: &WorkerDocument) -> Option<&[String]> {
-        let is_closed = |state: &str| matches!(state, "closed" | "draining");
         if self.gpu.is_none() {
             return (is_closed(&worker.state) || worker.running.is_empty())
                 .then_some(&worker.running[..]);

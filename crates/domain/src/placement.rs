@@ -20,8 +20,8 @@ pub(crate) use fit::check_worker_fit;
 use crate::model::unschedulable::Unschedulable;
 pub use capacity::{is_place_for, slots_needed};
 pub use gpu::{
-    GPU_MEMORY, GPU_MODEL, GpuSupport, describe_gpu, is_gpu_label, is_mig_slice, numerics_class,
-    smallest_gpu, trains_on_gpu,
+    GPU_MEMORY, GPU_MODEL, GpuSupport, describe_gpu, gpu_id, gpu_id_label, is_gpu_label,
+    is_mig_slice, numerics_class, smallest_gpu, trains_on_gpu,
 };
 pub use load::{Load, QUEUE_PER_SLOT};
 pub use requirements::ResourceRequirements;

@@ -63,7 +63,9 @@ impl GpuClaims {
     }
 
     fn try_claim(&mut self, gpu: &Gpu) -> bool {
-        let Some(identity) = identity(gpu).filter(|identity| !self.held.contains_key(*identity))
+        let Some(identity) = gpu
+            .local_id()
+            .filter(|identity| !self.held.contains_key(*identity))
         else {
             return true;
         };
@@ -105,18 +107,6 @@ async fn wait_for_turn() -> Option<UnixDatagram> {
         }
     }
     None
-}
-
-/// What identifies a GPU on this machine. `None` for a mere number that no driver has confirmed:
-/// Slurm gives each job's first GPU the number 0.
-fn identity(gpu: &Gpu) -> Option<&str> {
-    if gpu.id.contains('-') {
-        Some(&gpu.id)
-    } else if gpu.pci_address.is_some() {
-        gpu.pci_address.as_deref()
-    } else {
-        gpu.card.as_ref().map(|_| gpu.device.as_str())
-    }
 }
 
 fn bind_claim(prefix: &str, may_share: bool) -> io::Result<UnixDatagram> {

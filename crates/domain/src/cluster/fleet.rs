@@ -1,6 +1,7 @@
 //! The workers of the fleet, and the attempts on their slots.
 
 mod alerts;
+pub(super) mod cordoned_gpus;
 pub(super) mod cordons;
 pub(super) mod gpu_days;
 pub(super) mod gpu_use;
@@ -214,6 +215,9 @@ impl Cluster {
         // A worker that ran as a batch job never comes back, so its cordons are removed.
         if state.info.labels.contains_key(JOB_LABEL) {
             self.fleet.cordons.retain(|cordon| cordon.worker != worker);
+            self.named
+                .cordoned_gpus
+                .retain(|gpus| gpus.worker != worker);
         }
 
         let mut effects = self.lose_members(worker, members, cause, at);

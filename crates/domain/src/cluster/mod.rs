@@ -23,6 +23,7 @@ pub use attempt::event_order::POSTPONED_MAX;
 pub use attempt::group::MEMBERS_MAX;
 pub use attempt::notes::{AttemptGpu, AttemptNote};
 pub(crate) use attempt::rejoin::StrandedAttempt;
+pub(crate) use fleet::cordoned_gpus::Joining;
 pub use fleet::gpu_use::UserGpus;
 pub(crate) use fleet::slots_of;
 pub use fleet::{Fleet, WorkerState};
@@ -170,6 +171,10 @@ impl Cluster {
                 dataset,
             } => self.set_step_rows(sweep, before, &spec, dataset),
             Command::Close(cordon) => Ok(self.add_cordon(cordon)),
+            Command::RecordCordonedGpus(gpus) => {
+                self.record_cordoned_gpus(gpus);
+                Ok(vec![])
+            }
             Command::Reopen { worker, device } => self.uncordon(worker, device),
             Command::InheritCordons { from, to, name } => {
                 self.move_cordons(from, to, &name);

@@ -15,7 +15,7 @@ use crate::id::{AttemptId, Digest, LogIndex, SlotId, SweepId, TrialId, WallMs, W
 use crate::messages::order::WorkerEvent;
 use crate::model::fault::AttemptEnd;
 use crate::model::gpu_time::MeasuredLoad;
-use crate::model::hold::Cordon;
+use crate::model::hold::{Cordon, CordonedGpus};
 use crate::model::observation::Progress;
 use crate::model::origin::Origin;
 use crate::model::place::Place;
@@ -446,6 +446,8 @@ pub enum Command {
         /// The alert's document as JSON. `None` removes the record.
         alert: Option<String>,
     },
+    /// Records which GPUs a cordon covers. Replaces the earlier record of that cordon.
+    RecordCordonedGpus(CordonedGpus),
 }
 
 /// How a new sweep of a step relates to the step's file, and to earlier sweeps.

@@ -4,6 +4,8 @@
 //! report health conditions in their heartbeats, and the leader draws conclusions from failures
 //! (`leader/health/blame.rs`). Placement and all views only see [`Hold`].
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::id::{SweepId, WallMs, WorkerId};
@@ -60,6 +62,26 @@ pub struct Cordon {
     pub reason: String,
     pub by: Option<String>,
     pub since: WallMs,
+}
+
+/// The GPUs that a cordon covers, so that the cordon can follow them to another worker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CordonedGpus {
+    /// The worker and the device of the cordon.
+    pub worker: WorkerId,
+    pub device: Option<String>,
+    /// See [`gpu_id`](crate::placement::gpu_id).
+    pub ids: BTreeSet<String>,
+    /// If the cordon is a copy of the cordon of a whole worker: that worker. Its resume also lifts
+    /// the copy.
+    pub copied_from: Option<WorkerId>,
+}
+
+impl CordonedGpus {
+    pub(crate) fn is_of(&self, worker: WorkerId, device: Option<&str>) -> bool {
+        self.worker == worker && self.device.as_deref() == device
+    }
 }
 
 impl HoldKind {

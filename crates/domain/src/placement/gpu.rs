@@ -66,6 +66,17 @@ pub fn describe_gpu(
     model.into_iter().chain(memory)
 }
 
+/// The key of the label with the id of a GPU.
+pub fn gpu_id_label(device: &str) -> String {
+    format!("{PREFIX}{device}.id")
+}
+
+/// What identifies a GPU in the fleet, whichever worker offers the GPU. Usually the UUID. `None`
+/// if no driver has described the GPU, and for workers of earlier releases.
+pub fn gpu_id<'a>(labels: &'a BTreeMap<String, String>, device: &str) -> Option<&'a str> {
+    labels.get(&gpu_id_label(device)).map(String::as_str)
+}
+
 /// The model of a GPU. Workers of earlier releases report the models of all their GPUs in one
 /// label. The whole value of that label then counts as the model.
 pub(crate) fn model<'a>(labels: &'a BTreeMap<String, String>, device: &str) -> &'a str {

@@ -7,7 +7,7 @@ use bonfire_domain::messages::command::{Command, NewStep, StepAction, StepOrigin
 use bonfire_domain::messages::order::WorkerEvent;
 use bonfire_domain::model::fault::{Failure, failed};
 use bonfire_domain::model::gpu_time::{Day, GpuTime, MeasuredLoad};
-use bonfire_domain::model::hold::Cordon;
+use bonfire_domain::model::hold::{Cordon, CordonedGpus};
 use bonfire_domain::model::observation::Progress;
 use bonfire_domain::model::place::Place;
 use bonfire_domain::{Attempt, AttemptId, Digest, Slot, SweepId, TrialId, WallMs, WorkerId};
@@ -310,6 +310,15 @@ pub fn examples() -> Vec<(&'static str, Command)> {
                 },
                 alert: Some("{}".to_owned()),
             },
+        ),
+        (
+            "record-cordoned-gpus",
+            Command::RecordCordonedGpus(CordonedGpus {
+                worker,
+                device: gpu(),
+                ids: ["GPU-1a".to_owned()].into(),
+                copied_from: Some(to),
+            }),
         ),
     ]
 }

@@ -13,6 +13,12 @@ impl Cluster {
         &self.fleet.cordons
     }
 
+    /// The cordon of a whole worker, or of one of its GPUs.
+    pub(super) fn cordon(&self, worker: WorkerId, device: Option<&str>) -> Option<&Cordon> {
+        let mut cordons = self.cordons().iter();
+        cordons.find(|cordon| cordon.worker == worker && cordon.device.as_deref() == device)
+    }
+
     /// Whether a member must leave its worker because of a drain.
     pub(crate) fn is_drained(&self, worker: &WorkerState, id: AttemptId) -> bool {
         let has_member = |cordon: &Cordon| {
@@ -78,12 +84,18 @@ impl Cluster {
         device: Option<String>,
     ) -> Outcome {
         self.remove_cordon(worker, device.as_deref());
+        let copies = self.forget_cordoned_gpus(worker, device.as_deref());
+
         let mut effects = if device.is_none() && self.worker(worker).is_some() {
             self.admit(worker, Admission::Open)?
         } else {
             Vec::new()
         };
         effects.push(Effect::Reopened { worker, device });
+
+        for copy in copies {
+            effects.extend(self.uncordon(copy.worker, copy.device)?);
+        }
         Ok(effects)
     }
 
@@ -93,6 +105,7 @@ impl Cluster {
             cordon.worker = to;
             cordon.name = name.to_owned();
         }
+        self.move_cordoned_gpus(from, to);
     }
 
     fn remove_cordon(&mut self, worker: WorkerId, device: Option<&str>) -> Option<Cordon> {

@@ -29,6 +29,7 @@ pub(crate) struct ClusterFields {
     pub lost_workers: Vec<crate::model::alert::LostWorker>,
     /// The documents of the alerts, as JSON.
     pub sent_alerts: BTreeMap<crate::model::alert::SentAlertId, String>,
+    pub cordoned_gpus: Vec<crate::model::hold::CordonedGpus>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -24,6 +24,7 @@ impl Cluster {
                     checks_inputs: _,
                     lost_workers: _,
                     sent_alerts: _,
+                    cordoned_gpus: _,
                 },
         } = self;
         let sweeps = self.sweeps().flat_map(sweep_blobs);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{Cluster, StrandedAttempt, Sweep, WorkerState};
+use crate::cluster::{Cluster, Joining, StrandedAttempt, Sweep, WorkerState};
 use crate::id::{AttemptId, Now, WorkerId};
 use crate::leader::{Contact, Leader, Time};
 use crate::messages::command::Command;
@@ -180,6 +180,13 @@ impl Leader {
             .map(inherit_cordons)
             .into_iter()
             .collect();
+        if !self.has_older_coordinator {
+            commands.extend(cluster.cordon_gpus_of(&Joining {
+                info,
+                predecessor: contact.predecessor,
+                is_restart: contact.status.replaces.is_some(),
+            }));
+        }
 
         let lost_predecessor = contact.lost_predecessor;
         if let Some(worker) = lost_predecessor
