@@ -38,6 +38,14 @@ def test_the_first_worker_of_a_machine_has_its_gpus_also_after_a_restart(lab):
     wait_until(lambda: len(cells(lab)) == 2)
 
 
+def test_the_gpus_of_a_dead_worker_are_counted_once_beside_their_new_owner(lab):
+    lab.start("dead", 2, **ON_ONE_MACHINE)
+    lab.end("dead", kill=True)
+    lab.start("new", 2, **ON_ONE_MACHINE)
+    wait_until(lambda: lab.worker("dead")["state"] == "lost")
+    assert {machine["worker"]: len(machine["gpus"]) for machine in lab.json("top")["machines"]} == {"dead": 0, "new": 2}
+
+
 def test_only_workers_that_name_a_gpu_share_it(lab):
     flags = {"named": ["--gpus=0"], "also-named": ["--gpus=0"], "rest": [], "late": ["--gpus=0,1"]}
     for worker in flags:

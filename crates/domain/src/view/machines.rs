@@ -1,5 +1,7 @@
 //! Each machine with its GPUs: who holds a GPU, and whether the GPU is busy.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{WorkerDocument, cordoned_workers, lost_workers, workers};
@@ -8,7 +10,7 @@ use crate::id::{AttemptId, Now};
 use crate::leader::Leader;
 use crate::messages::order::GpuLoad;
 use crate::model::hold::HoldKind;
-use crate::placement::GPU_MODEL;
+use crate::placement::{GPU_MODEL, gpu_id};
 
 /// An entry of `GET /v1/fleet/machines`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -110,11 +112,13 @@ impl GpuCell {
 /// All machines in the natural order of their names, so `node9` comes before `node10`.
 pub fn machines(cluster: &Cluster, leader: &Leader, now: Now) -> Vec<MachineDocument> {
     let mut machines = Vec::new();
+    let mut silent = Vec::new();
+    let mut listed_gpus = BTreeSet::new();
     for (worker, document) in cluster.workers().zip(workers(cluster, Some(leader))) {
-        let loads = match leader.contact(worker.id()) {
-            Some(contact) if contact.answers() => contact.status.gpus.as_slice(),
-            _ => &[],
-        };
+        let contact = leader
+            .contact(worker.id())
+            .filter(|contact| contact.answers());
+        let loads = contact.map_or(&[][..], |contact| &contact.status.gpus);
         let mut machine = without_jobs(&document, loads);
         let idle_ms = |device, holder: AttemptId| {
             leader
@@ -146,13 +150,32 @@ pub fn machines(cluster: &Cluster, leader: &Leader, now: Now) -> Vec<MachineDocu
             machine.slots_used += devices.filter(|device| *device == "cpu").count() as u32;
         }
 
-        machines.push(machine);
+        if contact.is_some() {
+            let ids = machine
+                .gpus
+                .iter()
+                .map(|cell| gpu_id(&document.labels, &cell.device));
+            listed_gpus.extend(ids.flatten().map(str::to_owned));
+            machines.push(machine);
+        } else {
+            silent.push((machine, document.labels));
+        }
     }
 
     let absent_workers = lost_workers(cluster, leader)
         .into_iter()
         .chain(cordoned_workers(cluster, Some(leader)));
-    machines.extend(absent_workers.map(|worker| without_jobs(&worker, &[])));
+    silent.extend(absent_workers.map(|worker| (without_jobs(&worker, &[]), worker.labels)));
+
+    // Another worker of the machine may have become the owner of a silent worker's GPU.
+    for (mut machine, labels) in silent {
+        machine.gpus.retain(|cell| {
+            let id = gpu_id(&labels, &cell.device);
+            id.is_none_or(|id| listed_gpus.insert(id.to_owned())) || !cell.jobs.is_empty()
+        });
+        machines.push(machine);
+    }
+
     machines.sort_by_cached_key(|machine| natural_sort_key(&machine.worker));
     machines
 }
