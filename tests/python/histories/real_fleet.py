@@ -197,8 +197,11 @@ class RealFleet(Fleet):
         """Waits until all coordinators are there, and one leads."""
 
         def find() -> int | None:
-            ended = [port for port in self.ports if self.processes[port].poll() is not None]
-            assert not ended, f"the coordinators {ended} have ended"
+            for port in self.ports:
+                status = self.processes[port].poll()
+                assert status is None, (
+                    f"coordinator {port} ended with {status}:\n{self.log_of(port).read_text()[-4000:]}"
+                )
             done = self.attempt("fleet", "status")
             if done.returncode != 0 or len(self.ports) == 1:
                 return self.ports[0] if done.returncode == 0 else None

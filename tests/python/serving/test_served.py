@@ -16,6 +16,7 @@ import pytest
 from support.deployed import Served, by_sum, by_x, table
 from support.fleet import fleet
 from support.paths import BONFIRE
+from support.ports import claim_block
 from support.servers import call
 from support.waiting import wait_until
 
@@ -256,13 +257,14 @@ def test_servers_are_spread_and_one_that_hangs_fails_no_request(server, tmp_path
     file = {"kind": "deployment", "name": "two", "model": served.name, "replicas": 2}
     server.run("apply", served.write("two.yaml", file))
     place = ["--coordinator", server.url.removeprefix("http://"), "--token", server.token, "--address", "127.0.0.1"]
-    place += ["--ports", "20000-20999"]
+    allowed = claim_block()
+    place += ["--ports", f"{allowed[0]}-{allowed[-1]}"]
     command = [BONFIRE, "worker", "--name", "late", "--slots", "2", "--data", tmp_path / "late", *place]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as late:
         try:
             wait_until(lambda: len(workers()) == 2, 180)
             ports = [int(one["address"].split(":")[1]) for one in call(server, "/v1/deployments/two")["replicas"]]
-            assert any(20000 <= port <= 20999 for port in ports), ports
+            assert any(port in allowed for port in ports), ports
             for pid in family(late.pid):
                 os.kill(pid, signal.SIGSTOP)
             with ThreadPoolExecutor(4) as pool:
