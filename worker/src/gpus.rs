@@ -524,6 +524,25 @@ mod tests {
     }
 
     #[test]
+    fn a_gpu_without_a_uuid_is_identified_by_its_place_on_its_host() {
+        let id = |gpu: Gpu| {
+            let label = gpu_id_label(&gpu.device);
+            labels(&[gpu]).remove(&label)
+        };
+        let host = host_name().unwrap();
+        let with_address = Gpu {
+            pci_address: Some("0000:3b:00.0".to_owned()),
+            ..Gpu::unlisted("rocm:1")
+        };
+
+        assert_eq!(id(three("cuda").remove(1)).unwrap(), "GPU-1a");
+        assert_eq!(id(with_address).unwrap(), format!("0000:3b:00.0 of {host}"));
+        assert_eq!(id(Gpu::vulkan_only(1)).unwrap(), format!("gpu:1 of {host}"));
+        // No driver has confirmed this number.
+        assert_eq!(id(Gpu::unlisted("cuda:0")), None);
+    }
+
+    #[test]
     fn programs_see_only_their_gpus() {
         let shown = |devices: &[&str], kind: &str| {
             let variables = variables(devices, &three(kind)).into_iter();
