@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, FileTimes};
 use std::io;
+use std::io::ErrorKind::{NotFound, PermissionDenied};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -88,15 +89,17 @@ impl ProjectCopy {
                 return Err(io::ErrorKind::Interrupted.into());
             } else if bytes <= room {
                 room -= bytes;
-                match fs::copy(&from, &to) {
-                    Err(error) if error.kind() == io::ErrorKind::PermissionDenied => continue,
+                let modified = from.metadata().and_then(|found| found.modified());
+                let modified = match modified.and_then(|time| fs::copy(&from, &to).map(|_| time)) {
+                    // The file is another user's, or was temporary and is deleted by now.
+                    Err(error) if matches!(error.kind(), PermissionDenied | NotFound) => continue,
                     copied => copied?,
                 };
                 // The time of access shows reads outside Python.
                 File::open(to)?.set_times(
                     FileTimes::new()
                         .set_accessed(SystemTime::UNIX_EPOCH)
-                        .set_modified(from.metadata()?.modified()?),
+                        .set_modified(modified),
                 )?;
             } else {
                 left_out.push(path.clone());

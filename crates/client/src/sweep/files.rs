@@ -36,6 +36,8 @@ pub struct Files {
     listed: Vec<PathBuf>,
     /// Files by their path in the archive, with their path on disk and size.
     all: BTreeMap<PathBuf, (PathBuf, u64)>,
+    /// The path of `build.product` in the archive.
+    product: Option<PathBuf>,
     left_over: LeftoverFilter,
     /// The paths on disk of the sources in `data.files`.
     data: Vec<PathBuf>,
@@ -128,6 +130,7 @@ impl Files {
             listed,
             root,
             all: BTreeMap::new(),
+            product: product_of(&folder, program),
             private: BTreeSet::new(),
         };
 
@@ -148,7 +151,7 @@ impl Files {
 
         files.all.retain(|path, _| files.left_over.keeps(path));
         // The product need not exist before the build.
-        if let Some((build, sent)) = program.build.as_ref().zip(product_of(&folder, program)) {
+        if let Some((build, sent)) = program.build.as_ref().zip(files.product.clone()) {
             let source = folder.join(&build.product);
             if let Some(found) = fs::metadata(&source).ok().filter(fs::Metadata::is_file) {
                 files.all.insert(sent, (source, found.len()));
@@ -221,18 +224,19 @@ impl Files {
             });
 
         for file in walk.build() {
-            let file = match file {
-                Ok(file) => file,
+            let (metadata, file) = match file.and_then(|file| Ok((file.metadata()?, file))) {
+                Ok(found) => found,
                 // Links to a folder above them and invalid lines in ignore files are skipped.
                 Err(error) if !error.is_io() || is_broken_link(&error) => continue,
+                // An editor or a running training has deleted a temporary file during the listing.
+                Err(error) if error.io_error().is_some_and(is_not_found) && top.exists() => {
+                    continue;
+                }
                 Err(error) => return Err(format!("cannot read the files: {error}")),
             };
-            if !file.file_type().is_some_and(|kind| kind.is_file()) {
+            if !metadata.is_file() {
                 continue;
             }
-            let metadata = file
-                .metadata()
-                .map_err(|e| format!("cannot read the files: {e}"))?;
             let inner = file.path().strip_prefix(top).unwrap_or(file.path());
             let inner = inner.strip_prefix("./").unwrap_or(inner);
             let path = if inner.as_os_str().is_empty() {
@@ -381,20 +385,37 @@ impl Files {
     }
 
     /// Writes a compressed archive, which only depends on names, contents and permissions.
-    pub fn pack(&self, into: File) -> io::Result<()> {
+    /// Returns the files that the archive lacks, because they were deleted after the listing.
+    ///
+    /// # Errors
+    /// A file cannot be read, or a file that the spec names itself was deleted.
+    pub fn pack(&self, into: File) -> io::Result<Vec<PathBuf>> {
+        let mut deleted = Vec::new();
         let mut archive =
             tar::Builder::new(zstd::Encoder::new(io::BufWriter::new(into), COMPRESSION)?);
         for (path, (source, _)) in &self.all {
-            let named =
-                |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", source.display()));
-            let content = fs::read(source).map_err(named)?;
+            let is_named = self.listed.contains(path) || self.product.as_ref() == Some(path);
+            let read = fs::read(source).and_then(|content| Ok((content, is_executable(source)?)));
+            let (content, is_executable) = match read {
+                Ok(read) => read,
+                Err(error) if is_not_found(&error) && !is_named => {
+                    deleted.push(path.clone());
+                    continue;
+                }
+                Err(error) => {
+                    let text = format!("{}: {error}", source.display());
+                    return Err(io::Error::new(error.kind(), text));
+                }
+            };
+
             let mut header = tar::Header::new_gnu();
             header.set_size(content.len() as u64);
             header.set_mtime(MODIFIED);
-            header.set_mode(if is_executable(source)? { 0o755 } else { 0o644 });
+            header.set_mode(if is_executable { 0o755 } else { 0o644 });
             archive.append_data(&mut header, path, content.as_slice())?;
         }
-        archive.into_inner()?.finish()?.flush()
+        archive.into_inner()?.finish()?.flush()?;
+        Ok(deleted)
     }
 }
 
@@ -418,6 +439,10 @@ fn target_of(root: &Path, folder: &Path, entry: &str) -> PathBuf {
                 .unwrap_or_default(),
         ),
     }
+}
+
+fn is_not_found(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound
 }
 
 fn is_executable(file: &Path) -> io::Result<bool> {
@@ -465,6 +490,28 @@ mod tests {
         fs::write(project.join("src/a.log"), "").unwrap();
         std::os::unix::fs::symlink(project.join("src"), project.join("src/again")).unwrap();
         assert_eq!(find(&project, &["src"], "python"), "src/a.py");
+    }
+
+    #[test]
+    fn a_file_deleted_after_the_listing_is_left_out_unless_the_spec_names_the_file() {
+        let project = tempfile::tempdir().unwrap();
+        for name in ["a.py", "named.txt", "save.tmp"] {
+            fs::write(project.path().join(name), name).unwrap();
+        }
+        let program = Program {
+            files: vec![".".to_owned(), "named.txt".to_owned()],
+            ..Program::default()
+        };
+        let list = || Files::find(project.path(), &program, false).unwrap();
+        let pack = |files: &Files| files.pack(tempfile::tempfile().unwrap());
+        let files = list();
+
+        fs::remove_file(project.path().join("save.tmp")).unwrap();
+        assert_eq!(pack(&files).unwrap(), [Path::new("save.tmp")]);
+        assert_eq!(files.blob().unwrap(), list().blob().unwrap());
+
+        fs::remove_file(project.path().join("named.txt")).unwrap();
+        assert!(pack(&files).unwrap_err().to_string().contains("named.txt"));
     }
 
     /// The paths in the archive.

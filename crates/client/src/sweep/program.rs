@@ -253,9 +253,18 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
     if !files.is_empty() {
         let (folder, _lock) = client.scratch()?;
         let path = folder.path().join("files.tar.zst");
-        File::create(&path)
+        let deleted = File::create(&path)
             .and_then(|archive| files.pack(archive))
             .map_err(|e| Error::failed(format!("cannot pack the files of the command: {e}")))?;
+        if let Some(first) = deleted.first() {
+            let which = match deleted.len() {
+                1 => format!("{} was", first.display()),
+                count => format!("{count} files, such as {}, were", first.display()),
+            };
+            let warning = format!("{which} deleted during the submission, and not uploaded");
+            client.reporter.warn(&crate::text::visible(&warning));
+        }
+
         let title = "uploading the files of the command";
         program.archive = Some(send(client, &path, title).await?);
         let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
