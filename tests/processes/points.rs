@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
+use std::time::Duration;
 
 use bonfire_domain::messages::order::{Order, StartOrder, WorkerStatus};
 use bonfire_domain::model::metric::{Point, REPORT_POINTS_MAX, ReportBatch};
@@ -12,13 +13,15 @@ use bonfire_proto::{ToWorker, Token};
 use cluster_tests::Fleet;
 use cluster_tests::fleet::spec_file;
 use cluster_tests::procs::memory_peak;
-use nix::sys::resource::{UsageWho, getrusage};
 
 const KEYS: [&str; 2] = ["train.learning_rate", "train.loss"];
 const STEPS: u64 = 500_000;
-/// Most memory that reading may add to the coordinator, and that a command may use. A million
-/// points take 130 MB as text and several times as much as objects.
-const MEMORY_MB_MAX: u64 = 100;
+/// Most memory that reading may add to the coordinator. A million points take 130 MB as text and
+/// several times as much as objects.
+const COORDINATOR_MB_MAX: u64 = 100;
+/// Most anonymous memory that a command may use. The mapped pages of the binary do not count,
+/// because their number depends on the page cache.
+const COMMAND_MB_MAX: u64 = 36;
 
 /// Takes the sweep's only trial as a worker would, and reports all its points.
 async fn report(client: &Client) {
@@ -72,15 +75,34 @@ fn batch(order: &StartOrder, sequence: u64, steps: std::ops::Range<u64>) -> Repo
     }
 }
 
-/// Counts the lines of a command's output that contain a text, without keeping the output.
+/// The anonymous memory of a process in MB. `None` once the process has ended.
+fn anonymous_mb(pid: u32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let (_, rest) = status.split_once("RssAnon:")?;
+    let kilobytes: u64 = rest.split_whitespace().next()?.parse().ok()?;
+    Some(kilobytes >> 10)
+}
+
+/// Counts the lines of a command's output that contain a text, without keeping the output. Checks
+/// the command's memory meanwhile.
 fn lines_with(fleet: &Fleet, arguments: &[&str], text: &str) -> u64 {
     let mut command = fleet.command(arguments);
+    command.env("MALLOC_ARENA_MAX", "1"); // as for the coordinator
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    let pid = child.id();
+    let peak = std::thread::spawn(move || {
+        let samples = std::iter::from_fn(|| anonymous_mb(pid));
+        let pause = |_: &u64| std::thread::sleep(Duration::from_millis(2));
+        samples.inspect(pause).max()
+    });
+
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let found = lines
         .filter(|line| line.as_ref().unwrap().contains(text))
         .count() as u64;
+    let peak = peak.join().unwrap().unwrap();
     assert!(child.wait().unwrap().success());
+    assert!(peak < COMMAND_MB_MAX, "{arguments:?}: {peak} MB");
     found
 }
 
@@ -107,15 +129,13 @@ fn a_million_points_are_read_in_bounded_memory() {
     assert_eq!(lines_with(&fleet, &json, "\"step\": "), 2 * STEPS);
     let one = ["trial", "metrics", "last/0", "--key", "train.loss"];
     assert_eq!(lines_with(&fleet, &one, "train.loss"), STEPS);
-    fleet.run(["sweep", "export", "last", "all.csv"]).exits(0);
+    lines_with(&fleet, &["sweep", "export", "last", "all.csv"], "");
     let table = std::fs::read_to_string(fleet.dir.path().join("all.csv")).unwrap();
     let last = ((STEPS - 1) as f64 / 8.0).to_string();
     assert_eq!(table.matches(&last).count(), 2, "{table}");
 
-    // In kilobytes, for the largest command that has ended.
-    let client = getrusage(UsageWho::RUSAGE_CHILDREN).unwrap().max_rss() as u64 >> 10;
     let after = memory_peak(fleet.coordinator()) >> 20;
-    let peaks = format!("coordinator: {before} MB, then {after} MB; a command: {client} MB");
-    assert!((after - before).max(client) < MEMORY_MB_MAX, "{peaks}");
+    let peaks = format!("coordinator: {before} MB, then {after} MB");
+    assert!(after - before < COORDINATOR_MB_MAX, "{peaks}");
     fleet.stop();
 }
