@@ -6,6 +6,7 @@ pub mod networks;
 pub mod origin;
 pub mod portable;
 pub mod rollout;
+mod statistics;
 pub mod threshold;
 pub mod trained;
 pub mod versions;

@@ -22,7 +22,7 @@ use tempfile::TempDir;
 
 use super::origin::{fold_note, value_note};
 use super::versions::find_registered;
-use super::{checkpoint_data, networks, weights};
+use super::{checkpoint_data, networks, statistics, weights};
 
 /// Folder for registered models in the artifact store.
 pub const REGISTERED: &str = "registered";
@@ -97,8 +97,9 @@ impl TrainedModel {
                 .map_err(|e| Error::not_found(format!("cannot read {}: {e}", path.display())))
         };
         let description = read(weights.with_extension("json"))?;
-        let description: ModelDescription = serde_json::from_slice(&description)
+        let mut description: ModelDescription = serde_json::from_slice(&description)
             .map_err(|e| Error::failed(format!("the description of {name} cannot be read: {e}")))?;
+        statistics::keep_used(&mut description);
 
         let trained = TrainedModel {
             name: weights

@@ -8,6 +8,7 @@ use bonfire_proto::bodies::mlflow::{ModelResponse, VersionResponse};
 use bonfire_proto::bodies::{RegisteredModel, Version};
 use http::Method;
 
+use super::statistics;
 use super::trained::{DESCRIPTION, FILES, REGISTERED, SAVED, TrainedModel, WEIGHTS};
 
 /// Reads a registered model: `NAME`, `NAME@VERSION` or `NAME@ALIAS`.
@@ -137,8 +138,9 @@ pub async fn read_version(
         })
     };
     let text = read(DESCRIPTION).await?;
-    let description: ModelDescription = serde_json::from_slice(&text)
+    let mut description: ModelDescription = serde_json::from_slice(&text)
         .map_err(|e| Error::failed(format!("the description of {model} cannot be read: {e}")))?;
+    statistics::keep_used(&mut description);
     let (weights, files) = if description.format == Some(ModelFormat::Program) {
         (read(SAVED).await?, Some(read(FILES).await?))
     } else {

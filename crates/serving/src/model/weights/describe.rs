@@ -14,7 +14,7 @@ use bonfire_domain::model::checkpoint::CheckpointManifest;
 use bonfire_domain::view::{CheckpointDocument, TrialDocument};
 use serde_json::{Map, Value, json};
 
-use crate::model::{checkpoint_data, dependencies};
+use crate::model::{checkpoint_data, dependencies, statistics};
 
 /// Maximum number of columns with statistics.
 const COLUMNS_MAX: usize = 1_024;
@@ -47,15 +47,7 @@ pub async fn describe(
         .map(|(key, value)| (key.clone(), json!(value)))
         .collect();
     let both = dataset.as_ref().zip(prepared.as_ref());
-    let encodings = prepared.iter().flat_map(|prepared| &prepared.encodings);
-    let embedded: Vec<&str> = encodings
-        .filter(|encoding| encoding.embedded().is_some())
-        .map(Encoding::column)
-        .collect();
 
-    let mut statistics = dataset.as_ref().map_or_else(Vec::new, statistics);
-    // Short texts are stored as categories. That new ones differ from them is no drift.
-    statistics.retain(|column| !embedded.contains(&column.name.as_str()));
     let mut description = ModelDescription {
         checkpoint: document.checkpoint.clone(),
         trial: document.trial.clone(),
@@ -71,7 +63,7 @@ pub async fn describe(
         prepared: manifest.prepared,
         input: prepared.as_ref().map(input),
         output: prepared.as_ref().map(|prepared| prepared.output.clone()),
-        statistics: Some(statistics),
+        statistics: Some(dataset.as_ref().map_or_else(Vec::new, baselines)),
         accepts: Some(both.map(|(dataset, prepared)| accepts(dataset, prepared))),
         day_first: Some(dataset.as_ref().is_some_and(|dataset| dataset.day_first)),
         decimal: Some(dataset.and_then(|dataset| dataset.decimal)),
@@ -85,6 +77,7 @@ pub async fn describe(
         program: None,
         unknown: Map::new(),
     };
+    statistics::keep_used(&mut description);
     dependencies::record(client, &mut description).await?;
     Ok(description)
 }
@@ -140,7 +133,7 @@ async fn dataset(client: &Client, trial: &TrialDocument) -> Option<DatasetManife
 }
 
 /// Statistics of the dataset's columns, for comparisons with later data.
-fn statistics(dataset: &DatasetManifest) -> Vec<BaselineColumn> {
+fn baselines(dataset: &DatasetManifest) -> Vec<BaselineColumn> {
     let baseline = |column| BaselineColumn::of(column, dataset.rows);
     let columns = dataset.columns.iter().take(COLUMNS_MAX);
     columns.filter_map(baseline).collect()
