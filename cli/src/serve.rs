@@ -34,18 +34,15 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
         deployment: args.deployment.clone(),
     };
     let listening = Listening::open(trained, fleet, &settings, REPORTER).await?;
-    let address = listening.address;
-    print(&format!(
-        "{} {description} is served at http://{address}",
-        args.model
-    ));
+    let url = listening.url();
+    print(&format!("{} {description} is served at {url}", args.model));
 
     let example = if listening.takes_images {
         "--data-binary @IMAGE.jpg"
     } else {
         r#"-d '{"rows": [{...}]}'"#
     };
-    note(&format!("try: curl http://{address}/v1/predict {example}"));
+    note(&format!("try: curl {url}/v1/predict {example}"));
 
     if let Some(token) = &listening.new_token {
         // Also with --quiet, because nothing else shows it.

@@ -238,6 +238,9 @@ pub struct Announcement {
     /// The token that the server expects in requests.
     #[serde(default)]
     pub token: String,
+    /// The fingerprint of the server's certificate, if it encrypts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<String>,
     /// The trial that runs the server.
     #[serde(default)]
     pub trial: String,

@@ -21,6 +21,8 @@ pub(crate) struct Replica {
     pub(crate) address: String,
     /// The token that the server expects in requests.
     pub(crate) token: String,
+    /// The fingerprint of the server's certificate, if it encrypts.
+    pub(crate) certificate: Option<String>,
     pub(crate) version: String,
     /// Each server runs as a trial. This is that trial's name.
     pub(crate) trial: String,
@@ -180,6 +182,7 @@ mod tests {
         Replica {
             address: address.to_owned(),
             token: String::new(),
+            certificate: None,
             version: "1".to_owned(),
             trial: String::new(),
             leaves,

@@ -16,6 +16,7 @@ mod rows;
 mod start;
 mod stop;
 mod tensors;
+mod tls;
 mod traces;
 mod versions;
 

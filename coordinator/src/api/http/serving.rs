@@ -15,12 +15,12 @@ use bonfire_domain::leader::deployment::DesiredReplicas;
 use bonfire_domain::leader::retraining::Retraining;
 use bonfire_domain::view::selector;
 use bonfire_proto::bodies::{Announcement, DeploymentDocument, ServerDocument};
+use bonfire_proto::tls::{self, Connector};
 use bonfire_records::{self as runs, Code, Deployment, Refusal, RunsError, ServingWrite, Write};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -44,7 +44,6 @@ const SERVER_SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before all servers are tried again, and the polling interval while a server is
 /// handling a request.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the response of a server. Longer than the server's own limit.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -53,14 +52,11 @@ const RESPONSE_HEADERS: [&str; 3] = ["allow", "retry-after", "inference-header-c
 /// The content types that are passed on. Browsers neither run these types nor render them as pages.
 const RESPONSE_TYPES: [&str; 2] = ["application/json", "text/plain"];
 
-pub(crate) type Http = Client<HttpConnector, Full<Bytes>>;
+pub(crate) type Http = Client<Connector, Full<Bytes>>;
 
 /// Creates a client for the servers.
 pub(crate) fn client() -> Http {
-    let mut connector = HttpConnector::new();
-    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    connector.set_nodelay(true);
-    Client::builder(TokioExecutor::new()).build(connector)
+    Client::builder(TokioExecutor::new()).build(tls::server_connector())
 }
 
 pub(super) fn routes() -> Router<Context> {
@@ -214,7 +210,14 @@ async fn register(
     State(context): State<Context>,
     Path(name): Path<String>,
     Json(server): Json<Announcement>,
-) -> Json<Value> {
+) -> Result<Json<Value>, HttpError> {
+    if context.is_encrypted && server.certificate.is_none() {
+        let code = Code::Invalid;
+        let message =
+            "this fleet encrypts, but the server has no certificate: upgrade its worker".to_owned();
+        return Err(RunsError::from(Refusal { code, message }).into());
+    }
+
     let label = server.trial.clone();
     let attempt = context.app.read_local(move |view| {
         let trial = selector::trial(view.cluster, &label).ok()?;
@@ -225,6 +228,7 @@ async fn register(
     let replica = Replica {
         address: server.address,
         token: server.token,
+        certificate: server.certificate,
         version: server.version,
         trial: server.trial,
         leaves: server.leaves,
@@ -234,7 +238,7 @@ async fn register(
 
     let now = context.clock.now().now.0;
     context.replicas.update(&name, replica, now);
-    Json(json!({}))
+    Ok(Json(json!({})))
 }
 
 /// Forwards a request to one server after the other, until a server responds. Retrying is safe,
@@ -352,9 +356,10 @@ fn build_request(
         header::AUTHORIZATION,
     ];
 
+    let server = tls::server_url(&replica.address, replica.certificate.as_deref());
     let mut request = Request::builder()
         .method(method)
-        .uri(format!("http://{}/{path}", replica.address))
+        .uri(format!("{server}/{path}"))
         .header(header::AUTHORIZATION, format!("Bearer {}", replica.token))
         .body(Full::new(body.clone()))
         .ok()?;

@@ -14,6 +14,7 @@ use super::access::Access;
 use super::batches::{BatchLimits, ServedModel};
 use super::body::UNPACKING_MAX;
 use super::follow::Follower;
+use super::tls::Certificate;
 use super::traces::Traces;
 use super::versions::{self, Versions};
 use super::{Server, listen, random_hex};
@@ -39,20 +40,37 @@ pub struct Registry {
     pub connection: Option<Box<dyn Connection>>,
 }
 
+impl Registry {
+    fn is_encrypted(&self) -> bool {
+        match &self.connection {
+            Some(connection) => connection.client().fleet.token().authority().is_some(),
+            None => std::env::var_os("BONFIRE_ENCRYPTED").is_some(),
+        }
+    }
+}
+
 /// A server whose port is open. It answers once [`Listening::serve`] is called.
 pub struct Listening {
-    pub address: SocketAddr,
+    address: SocketAddr,
     /// The token that requests need, if the server has made it and nobody else knows it.
     pub new_token: Option<Arc<str>>,
     /// Whether the body of a request is an image.
     pub takes_images: bool,
     pub(super) listener: TcpListener,
+    /// Set for the server of a deployment in an encrypted fleet.
+    pub(super) certificate: Option<Certificate>,
     pub(super) server: Server,
     pub(super) follower: Option<Follower>,
     pub(super) reporter: Reporter,
 }
 
 impl Listening {
+    /// The start of the server's URLs.
+    pub fn url(&self) -> String {
+        let scheme = self.certificate.as_ref().map_or("http", |_| "https");
+        format!("{scheme}://{}", self.address)
+    }
+
     /// # Errors
     /// The model cannot be served, or the port cannot be opened.
     pub async fn open(
@@ -95,11 +113,14 @@ impl Listening {
             Some(random_hex(32)?.into())
         };
 
+        let encrypts = host.is_some() && fleet.as_ref().is_some_and(Registry::is_encrypted);
+        let certificate = encrypts.then(Certificate::create).transpose()?;
         let deployment = settings.deployment.clone().zip(host).map(|(name, host)| {
             let address = listen::host_and_port(&host, address.port());
             let announcement = Announcement {
                 address,
                 token: token.as_deref().unwrap_or_default().to_owned(),
+                certificate: certificate.as_ref().map(|own| own.fingerprint.clone()),
                 trial: current_trial(),
                 ..Announcement::default()
             };
@@ -150,6 +171,7 @@ impl Listening {
             new_token,
             takes_images,
             listener,
+            certificate,
             server,
             follower,
             reporter,

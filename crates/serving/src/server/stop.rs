@@ -45,6 +45,7 @@ impl Listening {
 async fn serve_until(listening: Listening, end: impl Future<Output = Ending>) -> Result<(), Error> {
     let Listening {
         listener,
+        certificate,
         server,
         follower,
         reporter,
@@ -54,9 +55,15 @@ async fn serve_until(listening: Listening, end: impl Future<Output = Ending>) ->
     let unfollow = CancellationToken::new();
     let close = CancellationToken::new();
     let following = follower.map(|follower| tokio::spawn(follower.follow(unfollow.clone())));
-    let serving = axum::serve(listener, router(server.clone()));
-    let serving = serving.with_graceful_shutdown(close.clone().cancelled_owned());
-    let serving = tokio::spawn(serving.into_future());
+    let routes = router(server.clone());
+    let closed = close.clone().cancelled_owned();
+    let serving = if let Some(certificate) = certificate {
+        let serving = axum::serve(certificate.encrypt(listener), routes);
+        tokio::spawn(serving.with_graceful_shutdown(closed).into_future())
+    } else {
+        let serving = axum::serve(listener, routes);
+        tokio::spawn(serving.with_graceful_shutdown(closed).into_future())
+    };
 
     let ending = end.await;
     server.is_stopping.store(true, Ordering::Relaxed);

@@ -71,6 +71,9 @@ impl Loader {
         if let Some(ports) = self.host.ports {
             variables.push(("BONFIRE_PORTS".to_owned(), ports.to_string()));
         }
+        if self.host.encrypts {
+            variables.push(("BONFIRE_ENCRYPTED".to_owned(), "1".to_owned()));
+        }
         let worker_dir = self.host.spool.parent().unwrap_or(Path::new("")).to_owned();
 
         Ok(LocalProgram {
