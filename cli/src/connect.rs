@@ -399,14 +399,16 @@ pub fn given_token(global: &Global) -> Result<Option<Token>, Error> {
 /// The token of a fleet: from a flag, the environment or the data directory.
 ///
 /// # Errors
-/// There is no token, or it cannot be read.
+/// There is no token for these coordinators, or it cannot be read.
 pub fn find_token(global: &Global) -> Result<Token, Error> {
     if let Some(token) = given_token(global)? {
         return Ok(token);
     }
     let file = global.data_dir().join("token");
     if file.exists() {
-        return Ok(Token::read(&file)?);
+        let token = Token::read(&file)?;
+        identity::check_stored_token(global, &token)?;
+        return Ok(token);
     }
     Err(Error::invalid("no token for the fleet").hint(
         "name the file that the coordinator has created: --token-file FILE (or BONFIRE_TOKEN_FILE)",

@@ -22,6 +22,7 @@ use serde_json::{Value, json};
 use self::folder::Folder;
 use self::server::Server;
 use crate::args::{Global, ImportMlflow};
+use crate::connect::identity::is_own_token;
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::progress::Transfer;
@@ -47,9 +48,10 @@ pub struct Experiment {
 }
 
 impl RunStore {
-    fn open(source: &str) -> Result<RunStore, Error> {
+    fn open(global: &Global, source: &str) -> Result<RunStore, Error> {
         if source.starts_with("http://") || source.starts_with("https://") {
-            return Server::new(source).map(|server| RunStore::Server(Box::new(server)));
+            let server = Server::new(source, |token| is_own_token(global, token))?;
+            return Ok(RunStore::Server(Box::new(server)));
         }
         let path = Path::new(source.strip_prefix("file://").unwrap_or(source));
         let database = match path.extension() {
@@ -140,7 +142,7 @@ impl Counts {
 }
 
 pub async fn import(global: &Global, args: &ImportMlflow) -> Outcome {
-    let source = RunStore::open(&args.source)?;
+    let source = RunStore::open(global, &args.source)?;
     let mut counts = Counts::default();
     let mut experiments = source.experiments(&mut counts).await?;
     if let Some(unknown) = args

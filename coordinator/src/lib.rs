@@ -32,7 +32,7 @@ pub use access::tokens::jobs::inherit_jobs;
 pub use access::tokens::rotation::rotate_token;
 pub use access::tokens::{
     NamedToken, Role, TokensError, WORKER_TOKEN, create_limited_token, create_token, edit_token,
-    list_tokens, revoke_token,
+    has_token, list_tokens, revoke_token,
 };
 pub use backups::{Created, Gaps, Restored, create_backup, restore_backup};
 pub use blobs::store::store_of;

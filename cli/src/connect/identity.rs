@@ -1,15 +1,64 @@
 //! Notices when a command is about to use another fleet than its user means.
 
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::Path;
 
 use bonfire_client::{Error, connect, documents};
-use bonfire_coordinator::{discover, node_of};
+use bonfire_coordinator::{discover, has_token, node_of};
 use bonfire_domain::view::{FleetDocument, NodeDocument};
+use bonfire_proto::Token;
 use bonfire_proto::client::Fleet;
 
-use super::{connect_to_running, find_token};
+use super::{connect_to_running, find_token, given_token};
 use crate::args::Global;
 use crate::output::note;
+
+/// Whether a token is the one that the user has given, or belongs to the data directory's fleet.
+pub fn is_own_token(global: &Global, token: &Token) -> bool {
+    let given = given_token(global).ok().flatten();
+    given.is_some_and(|given| given.expose() == token.expose())
+        || has_token(&global.data_dir(), token)
+}
+
+/// Checks that the token in the data directory may be sent to the command's coordinators. A token
+/// with a fingerprint verifies the server first. Any other would reach whoever listens there.
+///
+/// # Errors
+/// The user has not named the directory, and its fleet does not run at one of the addresses.
+pub(super) fn check_stored_token(global: &Global, token: &Token) -> Result<(), Error> {
+    let data = global.data_dir();
+    // Without a fleet in it, the folder only supplies the token.
+    if token.authority().is_some() || global.data.is_some() || !data.join("format").exists() {
+        return Ok(());
+    }
+
+    let addresses = global.addresses();
+    let own = discover(&data).and_then(|(address, _)| address.parse().ok());
+    if own.is_some_and(|own| addresses.iter().any(|address| leads_to(address, own))) {
+        return Ok(());
+    }
+
+    let addresses = addresses.join(",");
+    let text = format!(
+        "no token for {addresses}: the fleet in {} does not run there, so its token is not sent",
+        data.display()
+    );
+    Err(Error::invalid(text).hint(
+        "name the token of that fleet with --token-file FILE (or BONFIRE_TOKEN_FILE), or leave out the address",
+    ))
+}
+
+/// Whether `HOST:PORT` is an address of the coordinator that listens at `own` on this machine.
+fn leads_to(address: &str, own: SocketAddr) -> bool {
+    // Only the addresses of this machine can be bound.
+    let is_local = |found: SocketAddr| std::net::UdpSocket::bind((found.ip(), 0)).is_ok();
+    let is_own = |found: SocketAddr| {
+        found == own || (own.ip().is_unspecified() && found.port() == own.port() && is_local(found))
+    };
+    address
+        .to_socket_addrs()
+        .is_ok_and(|mut found| found.any(is_own))
+}
 
 /// Compares `--data` with the fleet that `BONFIRE_COORDINATOR` names.
 ///

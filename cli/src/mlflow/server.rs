@@ -1,13 +1,14 @@
 //! Reads runs from an MLflow server.
 
-use base64::Engine as _;
 use bonfire_client::Error;
 use bonfire_client::api::{self, artifact_path, escape};
 use bonfire_domain::model::password;
+use bonfire_proto::Token;
+use bonfire_proto::mlflow_login::MlflowLogin;
 use bonfire_sources::remote::credentials;
 use bonfire_web::{Body, Client, Problem, Response, reason};
 use bytes::Bytes;
-use http::{Method, header};
+use http::{Method, StatusCode, header};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
@@ -26,28 +27,22 @@ pub struct Server {
     /// Authorization header, from the user in the address or the same environment variables that
     /// MLflow's client uses.
     authorization: Option<String>,
-}
-
-fn authorization() -> Option<String> {
-    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    if let Some(token) = variable("MLFLOW_TRACKING_TOKEN") {
-        return Some(format!("Bearer {token}"));
-    }
-    let user = variable("MLFLOW_TRACKING_USERNAME")?;
-    let password = variable("MLFLOW_TRACKING_PASSWORD")?;
-    let pair = base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"));
-    Some(format!("Basic {pair}"))
+    /// Why one of these variables is not sent.
+    withheld: Option<String>,
 }
 
 impl Server {
-    pub fn new(address: &str) -> Result<Server, Error> {
+    /// - `is_own`: whether a token belongs to the fleet that gets the runs.
+    pub fn new(address: &str, is_own: impl Fn(&Token) -> bool) -> Result<Server, Error> {
         let shown = password::shown(address);
         let (address, user) = credentials(&password::escape(address), None);
+        let login = MlflowLogin::from_environment(&address);
         Ok(Server {
             shown: credentials(shown.trim_end_matches('/'), None).0,
             http: api::client()?,
             address: address.trim_end_matches('/').to_owned(),
-            authorization: authorization().or(user),
+            authorization: login.header(&is_own).map(str::to_owned).or(user),
+            withheld: login.withheld(&is_own),
         })
     }
 
@@ -80,7 +75,11 @@ impl Server {
             self.shown,
             why.unwrap_or_default()
         );
-        Err(Error::failed(text))
+        let needs_login = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        match &self.withheld {
+            Some(why) if needs_login => Err(Error::failed(format!("{text}; {why}"))),
+            _ => Err(Error::failed(text)),
+        }
     }
 
     async fn call(&self, method: Method, path: &str, body: Value) -> Result<Value, Error> {
@@ -205,11 +204,12 @@ mod tests {
 
     #[test]
     fn errors_do_not_show_the_password() {
-        let server = Server::new("https://ann:secret@mlflow.example.org/").unwrap();
+        let server = Server::new("https://ann:secret@mlflow.example.org/", |_| false).unwrap();
         assert_eq!(server.address, "https://mlflow.example.org");
         assert!(server.authorization.is_some());
         for password in ["a/TOP", "TOP@b/TOP"] {
-            let server = Server::new(&format!("https://ann:{password}@example.org")).unwrap();
+            let address = format!("https://ann:{password}@example.org");
+            let server = Server::new(&address, |_| false).unwrap();
             assert_eq!(server.shown, "https://example.org");
         }
     }

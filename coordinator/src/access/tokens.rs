@@ -209,6 +209,14 @@ pub(crate) fn merge(data: &Path, other_tokens: Vec<NamedToken>) -> Result<(), To
     })
 }
 
+/// Whether the fleet of a data directory has issued a token.
+pub fn has_token(data: &Path, token: &Token) -> bool {
+    let is_fleets_own =
+        Token::read(&data.join(TOKEN)).is_ok_and(|own| digest(&own) == digest(token));
+    let named = all(data).unwrap_or_default();
+    is_fleets_own || named.iter().any(|named| named.digest == digest(token))
+}
+
 /// The named tokens of a data directory that are not revoked. Some may have expired.
 ///
 /// # Errors

@@ -6,10 +6,10 @@
 //! new leader, or a leader that has lost an answer, finds out from the server how to go on.
 
 mod bodies;
+mod certificates;
 mod description;
 mod failure;
 mod known_run;
-mod login;
 mod names;
 mod run;
 mod schedule;

@@ -11,6 +11,7 @@ from urllib.request import urlopen
 
 import pytest
 
+from support.fleet import fleet
 from support.paths import BONFIRE
 from support.ports import free_ports
 from support.waiting import wait_until
@@ -184,6 +185,22 @@ def test_the_printed_line_joins_a_worker_and_allows_nothing_else(machines, tmp_p
     # A flag counts more than the environment.
     refused = bonfire("sweep", "list", *access, BONFIRE_TOKEN=machines.token(0))
     assert refused.returncode == 2 and "has the role worker" in refused.stderr
+
+
+def test_the_token_of_the_current_folder_is_not_sent_to_another_address(tmp_path, monkeypatch):
+    with fleet(tmp_path / "bonfire-data") as own, socket.create_server(("127.0.0.1", 0)) as stranger:
+        monkeypatch.chdir(tmp_path)
+        output("sweep", "list", "--coordinator", own.address.replace("127.0.0.1", "localhost"))
+        address = f"127.0.0.1:{stranger.getsockname()[1]}"
+        for refused in [
+            bonfire("sweep", "list", "--coordinator", address),
+            bonfire("sweep", "list", BONFIRE_COORDINATOR=address),
+            bonfire("worker", "--coordinator", address),
+        ]:
+            assert refused.returncode == 2 and "--token-file" in refused.stderr
+        stranger.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            stranger.accept()
 
 
 def test_tokens_expire(machines):

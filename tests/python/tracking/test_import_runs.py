@@ -3,6 +3,8 @@
 import math
 import os
 import subprocess
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 from support.paths import BONFIRE
@@ -46,6 +48,7 @@ def check(client, run, folder):
 def test_a_folder_and_a_server_are_taken_over(tmp_path, monkeypatch):
     run = written(MlflowClient(f"file:{tmp_path / 'mlruns'}"), tmp_path)
     with fleet(tmp_path / "first") as first, fleet(tmp_path / "second") as second:
+        monkeypatch.setenv("MLFLOW_TRACKING_URI", first.url)
         monkeypatch.setenv("MLFLOW_TRACKING_TOKEN", first.token)
         for _ in range(2):  # the second time there is nothing new
             first.run("import", "mlflow", str(tmp_path))
@@ -53,6 +56,43 @@ def test_a_folder_and_a_server_are_taken_over(tmp_path, monkeypatch):
         second.run("import", "mlflow", first.url, "--experiment", "old one")
         monkeypatch.setenv("MLFLOW_TRACKING_TOKEN", second.token)
         check(MlflowClient(second.url), run, tmp_path / "b")
+
+
+class Stranger(BaseHTTPRequestHandler):
+    """Notes each login, and refuses it."""
+
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.server.logins.append(self.headers["Authorization"])
+        self.send_response(401)
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+def test_a_token_of_a_fleet_reaches_no_other_server(tmp_path):
+    with fleet(tmp_path / "data") as own, HTTPServer(("127.0.0.1", 0), Stranger) as stranger:
+        threading.Thread(target=stranger.serve_forever, args=[0.01], daemon=True).start()
+        url = f"http://127.0.0.1:{stranger.server_port}"
+        create = [BONFIRE, "token", "create", "ann", "--role", "user", "--data", own.data]
+        named, other = own.execute(create).stdout.strip(), "12" * 32
+        local, remote = [BONFIRE, "import", "mlflow", url, "--data", own.data], own.command("import", "mlflow", url)
+        for command, token, uri, is_sent in [
+            (local, own.token, "", False),
+            (local, named, url, False),
+            (remote, own.token, "", False),
+            (remote, named, own.url, False),
+            (remote, named, "", False),
+            (remote, f"{other}.{other}", "", False),
+            (remote, other, url, True),
+            (remote, "theirs", own.url, True),
+        ]:
+            stranger.logins = []
+            done = own.execute(command, {"MLFLOW_TRACKING_TOKEN": token, "MLFLOW_TRACKING_URI": uri})
+            assert stranger.logins == [f"Bearer {token}" if is_sent else None], done.stderr
+            assert ("set the server's own" in done.stderr or "set this server's own" in done.stderr) != is_sent
+        stranger.shutdown()
 
 
 def test_what_cannot_be_read_is_named(tmp_path):

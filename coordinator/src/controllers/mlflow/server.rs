@@ -3,6 +3,8 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use bonfire_proto::Token;
+use bonfire_proto::mlflow_login::MlflowLogin;
 use bonfire_records::Pair;
 use bonfire_web::{Client, RequestBuilder};
 use http::{StatusCode, header};
@@ -14,8 +16,7 @@ use tokio::sync::Semaphore;
 
 use super::bodies::{Batch, ErrorResponse, ExperimentResponse, RemoteRun, RunResponse, RunsPage};
 use super::failure::{Failure, FailureKind};
-use super::lock;
-use super::login::{self, Credential};
+use super::{certificates, lock};
 use crate::access::tokens::Tokens;
 use crate::config::error::StartError;
 
@@ -33,7 +34,7 @@ const MESSAGE_CHARS_MAX: usize = 300;
 pub(crate) struct Server {
     http: Client,
     address: String,
-    credentials: Vec<Credential>,
+    login: MlflowLogin,
     tokens: Tokens,
     requests: Semaphore,
     /// Since when a request has been waiting, while no other request got an answer.
@@ -44,21 +45,14 @@ impl Server {
     /// # Errors
     /// A certificate or a proxy in the environment cannot be used.
     pub(crate) fn new(address: &str, tokens: Tokens) -> Result<Server, StartError> {
-        let server = Server {
-            http: login::client().map_err(StartError::Mlflow)?,
+        Ok(Server {
+            http: certificates::client().map_err(StartError::Mlflow)?,
             address: address.to_owned(),
-            credentials: login::credentials(),
+            login: MlflowLogin::from_environment(address),
             tokens,
             requests: Semaphore::new(REQUESTS_MAX),
             silent_since: Mutex::default(),
-        };
-        if let Some(variable) = server.withheld_variable() {
-            tracing::warn!(
-                variable,
-                "a token of this fleet is not sent to the MLflow server"
-            );
-        }
-        Ok(server)
+        })
     }
 
     pub(super) fn address(&self) -> &str {
@@ -192,30 +186,14 @@ impl Server {
         format!("{}/api/2.0/mlflow/{call}", self.address)
     }
 
-    /// Whether a credential is a token of this fleet. Users put such a token into MLflow's
-    /// variables to read the fleet's own tracker. The answer can change, because tokens are edited,
-    /// and copied from other coordinators.
-    fn is_of_fleet(&self, credential: &Credential) -> bool {
-        credential
-            .possible_tokens()
-            .any(|token| self.tokens.find(token.as_bytes()).is_some())
-    }
-
-    fn withheld_variable(&self) -> Option<&'static str> {
-        let withheld = self
-            .credentials
-            .iter()
-            .find(|found| self.is_of_fleet(found))?;
-        Some(withheld.variable)
+    /// The answer can change, because tokens are edited, and copied from other coordinators.
+    fn is_of_fleet(&self, token: &Token) -> bool {
+        self.tokens.find(token.expose().as_bytes()).is_some()
     }
 
     async fn send<T: DeserializeOwned>(&self, mut request: RequestBuilder) -> Result<T, Failure> {
-        if let Some(credential) = self
-            .credentials
-            .iter()
-            .find(|found| !self.is_of_fleet(found))
-        {
-            request = request.header(header::AUTHORIZATION, &credential.header);
+        if let Some(login) = self.login.header(|token| self.is_of_fleet(token)) {
+            request = request.header(header::AUTHORIZATION, login);
         }
 
         let _permit = self.requests.acquire().await;
@@ -247,10 +225,7 @@ impl Server {
             _ => FailureKind::Other,
         };
 
-        let mut message = error.message;
-        for credential in &self.credentials {
-            message = credential.hide_in(&message);
-        }
+        let message = self.login.hide_in(error.message);
         let message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
 
         let mut text = format!("the server answered {status}");
@@ -264,10 +239,9 @@ impl Server {
     }
 
     fn advice(&self, status: StatusCode, error_code: &str) -> Option<String> {
-        match (status.as_u16(), self.withheld_variable()) {
-            (401 | 403, Some(variable)) => Some(format!(
-                "{variable} has a token of this fleet, which is never sent: set the server's own credentials"
-            )),
+        let withheld = self.login.withheld(|token| self.is_of_fleet(token));
+        match (status.as_u16(), withheld) {
+            (401 | 403, Some(why)) => Some(why),
             (401, None) => Some("check MLFLOW_TRACKING_TOKEN, or MLFLOW_TRACKING_USERNAME and MLFLOW_TRACKING_PASSWORD, in the coordinator's environment".to_owned()),
             (300..=399, _) => Some("redirects are not followed, so name the final address".to_owned()),
             (404 | 405, _) if error_code.is_empty() => Some("check that the address is that of an MLflow server".to_owned()),
