@@ -71,8 +71,8 @@ class Login(socketserver.BaseRequestHandler):
     def encrypt(self):
         self.request = self.server.context.wrap_socket(self.request, server_side=True)
 
-    def note(self):
-        if message := self.request.recv(4096):
+    def note(self, goodbye=b""):
+        if (message := self.request.recv(4096)) and message != goodbye:
             self.server.logins.append(message)
 
 
@@ -109,7 +109,7 @@ class MySql(Login):
         if self.server.context:
             self.request.recv(36)
             self.encrypt()
-        self.note()
+        self.note(goodbye=b"\1\0\0\0\1")  # COM_QUIT
         self.send(3 if self.server.context else 2, struct.pack("<BH", 255, 1045) + b"#28000no entry")
 
 

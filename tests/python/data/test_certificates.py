@@ -249,7 +249,10 @@ def test_which_authorities_mysql_trusts(user, maker):
     public, private = (maker.make(name, None, AUTHORITY) for name in ["public", "private"])
     with listening(MySql, maker.make("stranger.test", "public")) as server, listening(MySql) as plain:
         for target, settings, refusal in [
+            (server, "", ""),
+            (plain, "", ""),
             (server, "ssl-mode=REQUIRED", ""),
+            (plain, "ssl-mode=REQUIRED", "does not encrypt"),
             (server, "ssl-mode=VERIFY_CA", WRONG_NAME),
             (server, f"ssl-ca={public}", ""),
             (server, f"ssl-ca={private}", UNTRUSTED),
@@ -261,6 +264,14 @@ def test_which_authorities_mysql_trusts(user, maker):
             url = f"mysql://ann@127.0.0.1:{target.port}/shop?{settings}"
             is_accepted, error = attempt(user, target, url, SSL_CERT_FILE=public)
             assert is_accepted == (not refusal) and refusal in error, (settings, error)
+
+
+@pytest.mark.filterwarnings("ignore:ssl.TLSVersion.TLSv1_1 is deprecated")
+def test_a_server_of_mysql_with_old_encryption_gets_no_plain_login(user, maker):
+    with listening(MySql, maker.make("old", None), version=ssl.TLSVersion.TLSv1_1) as old:
+        old.context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
+        is_accepted, error = attempt(user, old, f"mysql://ann@127.0.0.1:{old.port}/shop")
+        assert not is_accepted and "ssl-mode=DISABLED" in error, error
 
 
 def test_rows_from_mariadb_with_a_self_signed_certificate(user):

@@ -209,7 +209,8 @@ def test_certificates_of_mariadb(user, keys):
             return {"url": f"{url}?{settings}", "table": "t"}
 
         login, root = {"MYSQL_PWD": mariadb.PASSWORD}, keys / "root.crt"
-        assert "ssl-mode=REQUIRED" in user.error(source(""), **login)
+        assert "Access denied" in user.error(source("ssl-mode=DISABLED"), **login)
+        assert user.rows(source(""), **login) == 1
         assert user.rows(source("ssl-mode=REQUIRED"), **login) == 1
         assert user.rows(source(f"ssl-ca={root}"), **login) == 1
         assert "ssl-ca" in user.error(source("ssl-mode=VERIFY_CA"), **login)

@@ -19,6 +19,12 @@ const PASSWORD: &str = "MYSQL_PWD";
 const KEEPALIVE_MS: u32 = 60_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// Parts of the TLS library's errors if a server has only old versions or ciphers.
+const TLS_MISMATCHES: [&str; 3] = [
+    "alert: ProtocolVersion",
+    "alert: HandshakeFailure",
+    "peer is incompatible",
+];
 
 /// The values of `ssl-mode`.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -116,7 +122,7 @@ fn encryption(query: &str) -> Result<(Mode, Option<PathBuf>), String> {
     }
     let usual = authority
         .as_ref()
-        .map_or(Mode::Disabled, |_| Mode::VerifyCa);
+        .map_or(Mode::Preferred, |_| Mode::VerifyCa);
     Ok((mode.unwrap_or(usual), authority))
 }
 
@@ -138,6 +144,10 @@ pub fn refused(remote: &Remote, error: &mysql::Error) -> Error {
         (mysql::Error::DriverError(DriverError::ConnectTimeout), _) => {
             Error::unreachable("the server does not answer").hint(CHECK_HOST)
         }
+        _ if TLS_MISMATCHES.iter().any(|part| text.contains(part)) => {
+            Error::invalid("the server offers only old versions of TLS, or weak ciphers")
+                .hint("enable TLS 1.2 or 1.3 on the server, or set ?ssl-mode=DISABLED")
+        }
         _ if text.contains("failed to lookup") => Error::unreachable(text).hint(CHECK_HOST),
         _ => Error::unreachable(text),
     };
@@ -145,12 +155,9 @@ pub fn refused(remote: &Remote, error: &mysql::Error) -> Error {
 }
 
 fn login_hint(code: u16) -> Option<String> {
-    let encrypt = "add ?ssl-mode=REQUIRED or VERIFY_IDENTITY to the address";
     match code {
-        1045 => Some(format!(
-            "set {PASSWORD} to the password; if the user must encrypt, {encrypt}"
-        )),
-        3159 => Some(encrypt.to_owned()),
+        1045 => Some(format!("set {PASSWORD} to the password")),
+        3159 => Some("remove ssl-mode=DISABLED from the address".to_owned()),
         _ => None,
     }
 }
@@ -162,7 +169,8 @@ mod tests {
     #[test]
     fn settings_are_those_of_the_client() {
         let mode = |query| encryption(query).map(|(mode, _)| mode).ok();
-        assert_eq!(mode(""), Some(Mode::Disabled));
+        assert_eq!(mode(""), Some(Mode::Preferred));
+        assert_eq!(mode("ssl=false"), Some(Mode::Disabled));
         assert_eq!(mode("ssl=true"), Some(Mode::VerifyIdentity));
         assert_eq!(mode("ssl-mode=REQUIRED"), Some(Mode::Required));
         assert_eq!(mode("sslMode=verify_ca"), Some(Mode::VerifyCa));
