@@ -46,6 +46,7 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
 
     let (scratch, _lock) = scratch::create(&data.join("imports"))?;
     let Created {
+        file,
         gaps,
         is_unannounced,
         store_problem,
@@ -53,7 +54,7 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
     } = create_backup(&data, scratch.path(), file, show_slow_steps())
         .await
         .map_err(failed)?;
-    let bytes = fs::metadata(file).map_err(failed)?.len();
+    let bytes = fs::metadata(&file).map_err(failed)?.len();
 
     if is_unannounced {
         warn(

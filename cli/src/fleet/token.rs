@@ -11,6 +11,7 @@ use bonfire_coordinator::{
 use bonfire_domain::WallMs;
 use bonfire_domain::admission::user_limits::UserLimits;
 use bonfire_domain::view::time_text;
+use bonfire_store::ownership::privacy::protect_file;
 use serde_json::{Value, json};
 
 use crate::args::{Global, TokenCommand, TokenRole};
@@ -62,6 +63,7 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
                 priority_max: max_priority.unwrap_or(0),
                 gpus_max: *max_gpus,
             };
+            protect_output()?;
             let now = now();
             let expires = expires.map(|after| WallMs(now.0 + after.as_secs() * 1_000));
             let token =
@@ -125,6 +127,20 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
             print_result(&document, || format!("{name} is revoked"))
         }
         TokenCommand::Rotate => rotate(&data).await,
+    }
+}
+
+/// After `> ci.token`, the shell has made a file that other accounts and git would get.
+fn protect_output() -> Result<(), Error> {
+    match std::fs::canonicalize("/proc/self/fd/1") {
+        Ok(file) if file.is_file() => protect_file(&file).map_err(|error| {
+            let text = format!(
+                "cannot keep {} from other accounts and from git: {error}",
+                file.display()
+            );
+            Error::failed(text).hint("write the token to a file of your own")
+        }),
+        _ => Ok(()),
     }
 }
 

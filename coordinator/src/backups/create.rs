@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use bonfire_store::ownership::privacy::protect_file;
 use bonfire_store::{AtomicFile, LocalBlobs};
 
 use super::LAG_REASON_FILE;
@@ -26,6 +27,8 @@ const BLOB_PAUSE: Duration = Duration::from_millis(500);
 /// The result of [`create_backup`].
 #[derive(Debug)]
 pub struct Created {
+    /// The file that was written.
+    pub file: PathBuf,
     pub gaps: Gaps,
     /// The other coordinators do not know yet that they must retain the backup's blobs in the
     /// object store.
@@ -38,7 +41,8 @@ pub struct Created {
 }
 
 /// Writes the backup, even if the backup is incomplete: it may be all that is left of a fleet.
-/// Blocks on disk I/O.
+/// An incomplete backup does not replace an existing file, but is written beside it. Blocks on disk
+/// I/O.
 ///
 /// - `scratch`: an empty folder on the disk of `data`, so that blobs can be hard-linked.
 /// - `step`: receives each step as it begins, so that users can see what takes long.
@@ -51,7 +55,8 @@ pub async fn create_backup(
     file: &Path,
     step: impl Fn(&'static str),
 ) -> io::Result<Created> {
-    let output = AtomicFile::create_private(file)?; // the token is in it
+    let mut file = file.to_owned();
+    let mut output = create_output(&file)?;
     step("waiting for the coordinator to answer, and to catch up with the others");
     let caught_up = catch_up(data).await;
 
@@ -108,14 +113,27 @@ pub async fn create_backup(
     let is_unannounced = !backup.finish(&copy, &references)?;
     drop(backup); // deletions may go on
     step("writing the backup");
+    if !gaps.lacks.is_empty() && file.exists() {
+        file.as_mut_os_string().push(".incomplete");
+        output = create_output(&file)?;
+    }
     files::write(&copy, output)?;
 
     Ok(Created {
+        file,
         gaps,
         is_unannounced,
         store_problem,
         in_place,
     })
+}
+
+/// A backup has the fleet's token, so neither other accounts nor git may get it.
+fn create_output(file: &Path) -> io::Result<AtomicFile> {
+    let output = AtomicFile::create_private(file)?;
+    let (target, _) = AtomicFile::target(file)?;
+    protect_file(&target)?;
+    Ok(output)
 }
 
 /// Copies a consistent snapshot of `data` to the folder `copy`. Retries on failure, because the

@@ -1,17 +1,18 @@
 //! The data directory: its lock, the fleet's token, the address of the running coordinator, and the
-//! paths of all other data.
+//! paths of all other data. A new file or folder at its top needs an entry in [`Layout`].
 //!
 //! If a fleet encrypts, its tokens also carry the *fingerprint* of its certificate authority.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::WallMs;
 use bonfire_proto::Token;
 use bonfire_store::Lock;
+use bonfire_store::ownership::privacy::{Layout, create_private_folder};
 use bonfire_store::ownership::{LOCK_FILE, Ownership, other_machine};
 
 use crate::config::error::StartError;
@@ -39,7 +40,8 @@ pub(crate) struct DataDir {
 }
 
 impl DataDir {
-    /// Locks the directory. Creates it if it does not exist.
+    /// Locks the directory, and keeps it from other accounts and from git. Creates it if it does
+    /// not exist.
     ///
     /// # Errors
     /// [`StartError::InUse`] if another coordinator uses the directory; [`StartError::Format`] if a
@@ -58,6 +60,11 @@ impl DataDir {
         };
 
         check_format(&path)?;
+        // On a full disk, a coordinator must still start, so that its user can delete something.
+        if let Err(error) = Layout::COORDINATOR.protect(&path) {
+            tracing::warn!(path = %path.display(), %error, "cannot keep the data directory from other accounts and from git");
+        }
+
         // A killed coordinator leaves these files behind.
         for name in [ADDRESS, UNENCRYPTED] {
             let _ = fs::remove_file(path.join(name));
@@ -249,9 +256,7 @@ pub(crate) fn random_token(path: &Path) -> Result<Token, StartError> {
 
 /// Creates a directory that only its owner can read, unless it already exists.
 pub(crate) fn create_private_dir(path: &Path) -> Result<(), StartError> {
-    let mut builder = fs::DirBuilder::new();
-    builder.recursive(true).mode(0o700);
-    builder.create(path).map_err(|e| io_error(path, e))
+    create_private_folder(path).map_err(|e| io_error(path, e))
 }
 
 /// Writes a small file atomically. Only the file's owner can read it.

@@ -415,7 +415,7 @@ fn open_runs_copy(data: &std::path::Path, runs: &Runs) -> std::io::Result<std::f
 fn create_temporary_folder(data: &std::path::Path) -> std::io::Result<PathBuf> {
     let number = getrandom::u64().map_err(|e| std::io::Error::other(e.to_string()))?;
     let folder = data.join(COPIES_FOLDER).join(format!("{number:x}"));
-    std::fs::create_dir_all(&folder)?;
+    bonfire_store::ownership::privacy::create_private_folder(&folder)?;
     Ok(folder)
 }
 

@@ -6,6 +6,7 @@
 //! comes.
 
 mod mark;
+pub mod privacy;
 
 use std::fs::{self, File};
 use std::io::{self, Write};

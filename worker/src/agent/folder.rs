@@ -1,14 +1,15 @@
-//! The data folder of a worker: only one worker uses it at a time, and other accounts cannot read
-//! it.
+//! The data folder of a worker: only one worker uses it at a time, and neither other accounts nor
+//! git can read it. A new file or folder at its top needs an entry in [`Layout`].
 
-use std::fs::{DirBuilder, File, Permissions};
+use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::WorkerId;
 use bonfire_launch::python::install_module;
 use bonfire_runtime::protocol::leftovers::{kill_leftovers, marked};
+use bonfire_store::ownership::privacy::{Layout, create_private_folder};
 use bonfire_store::ownership::{LOCK_FILE, Ownership};
 
 use super::blobs::cache::Cache;
@@ -16,9 +17,6 @@ use super::error::WorkerError;
 use super::outputs::tidy_folder;
 use super::unsent::{Unsent, UnsentFile};
 use crate::config::WorkerConfig;
-
-/// The folders with users' data, programs and checkpoints.
-const PRIVATE_FOLDERS: [&str; 3] = ["cache", "spool", "environments"];
 
 /// A data folder that is locked, and ready for a worker.
 pub(super) struct DataFolder {
@@ -47,7 +45,7 @@ impl DataFolder {
             kill_leftovers(&spool.with_file_name(super::load::ACCOUNTS));
         }
 
-        make_private(&path)?;
+        protect(&path);
         install_module(&path).map_err(disk_error_at(path.join("python")))?;
         let cache = Cache::open(&path.join("cache"), config.cache_bytes_max)
             .map_err(disk_error_at(path.join("cache")))?;
@@ -63,13 +61,13 @@ impl DataFolder {
 
     /// Returns the results that an earlier worker has left unsent. If there are none, clears
     /// `spool`: the outputs of that worker's attempts move to `outputs`, to be stored later.
-    pub fn unsent_or_clear(&self) -> Result<Option<Unsent>, WorkerError> {
+    pub fn unsent_or_clear(&self) -> Option<Unsent> {
         let unsent = self.unsent_file.read();
         if unsent.is_none() {
             tidy_folder(&self.path);
-            make_private(&self.path)?;
+            protect(&self.path);
         }
-        Ok(unsent)
+        unsent
     }
 
     /// Writes the worker's id into the lock file, and returns the previous id.
@@ -130,7 +128,7 @@ fn open_to_accounts(dir: &Path) -> io::Result<()> {
 /// Locks the data folder, because two workers in one folder would delete each other's files.
 fn lock_folder(dir: &Path) -> Result<Ownership, WorkerError> {
     let path = dir.join(LOCK_FILE);
-    let locked = create_private(dir).and_then(|()| Ownership::take(dir));
+    let locked = create_private_folder(dir).and_then(|()| Ownership::take(dir));
     locked.map_err(|source| match source.kind() {
         io::ErrorKind::WouldBlock => WorkerError::Taken {
             path: dir.to_owned(),
@@ -154,27 +152,18 @@ fn replace_owner(mut lock_file: &File, worker: WorkerId) -> io::Result<Option<Wo
     Ok(previous.map(WorkerId))
 }
 
-/// Makes the folders with users' files inaccessible to other accounts. A data folder that already
-/// existed may have other uses, so its own permissions are not changed.
-fn make_private(dir: &Path) -> Result<(), WorkerError> {
-    for path in PRIVATE_FOLDERS.map(|name| dir.join(name)) {
-        if let Err(source) = create_private(&path) {
-            return Err(WorkerError::Disk { path, source });
-        }
-        // Some file systems have no permissions.
-        if let Err(error) = std::fs::set_permissions(&path, Permissions::from_mode(0o700)) {
-            tracing::warn!(path = %path.display(), %error, "cannot make the folder private: other accounts may be able to read it");
-        }
+/// A failure does not stop the worker, because some file systems have no permissions.
+fn protect(dir: &Path) {
+    if let Err(error) = Layout::WORKER.protect(dir) {
+        tracing::warn!(path = %dir.display(), %error, "cannot keep the data folder from other accounts and from git");
     }
-    Ok(())
-}
-
-fn create_private(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[test]
@@ -193,7 +182,7 @@ mod tests {
         lock_folder(&data).unwrap();
         std::fs::create_dir(&cache).unwrap();
         std::fs::set_permissions(&cache, Permissions::from_mode(0o755)).unwrap();
-        make_private(&data).unwrap();
+        protect(&data);
         for name in ["", "cache", "spool", "environments"] {
             let mode = data.join(name).metadata().unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o700, "{name}");

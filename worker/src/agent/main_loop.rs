@@ -68,7 +68,7 @@ pub async fn run(
     // A worker's slots never change. So to add GPUs that appear later, the worker leaves the fleet
     // and joins again as a new worker, under the same name.
     loop {
-        let unsent = folder.unsent_or_clear()?;
+        let unsent = folder.unsent_or_clear();
         let worker = match &unsent {
             Some(unsent) => unsent.info.worker,
             None => WorkerId(machine::random().map_err(WorkerError::Start)?),

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
 /// The files in a directory, by name.
@@ -33,9 +33,12 @@ pub(super) trait OpenFile: Send {
 pub(super) struct Directory(PathBuf);
 
 impl Directory {
-    /// Opens or creates the directory.
+    /// Opens the directory, or creates it for its owner alone.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        fs::create_dir_all(path)?;
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(path)?;
         if let Some(parent) = path
             .parent()
             .filter(|parent| !parent.as_os_str().is_empty())
