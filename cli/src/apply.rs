@@ -114,10 +114,7 @@ pub async fn apply(global: &Global, args: &Apply) -> Outcome {
 
 /// Submits a sweep, unless there is one with the same spec.
 async fn submit_once(global: &Global, file: &mut SpecFile) -> Outcome {
-    let local = LocalArgs {
-        workers: None,
-        slots: None,
-    };
+    let local = LocalArgs::default();
     let existing = Foreground::with(global, IfMissing::Create, local, async |front| {
         let mut written = SpecFile::clone(file);
         written.is_outdated = old_rows::for_apply(&front.link, file, false).await?;

@@ -321,9 +321,20 @@ pub struct Run {
     pub mlflow: Option<String>,
 }
 
-/// Settings of the local workers, if no fleet is given.
-#[derive(Clone, Copy, Debug, Args)]
+/// Settings of a command that trains on this machine, if no fleet is given.
+#[derive(Clone, Copy, Debug, Default, Args)]
 pub struct LocalArgs {
+    #[command(flatten)]
+    pub size: LocalSize,
+    /// Train in the data directory of a stopped fleet, although that ends the trials which its
+    /// workers still run
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// How many workers and slots this machine gets.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub struct LocalSize {
     /// Number of workers to start on this machine; they share its cores. Cannot be combined with a
     /// running fleet [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]

@@ -334,10 +334,7 @@ async fn top(global: &Global, args: &Top) -> Outcome {
 }
 
 async fn watch(global: &Global, selector: &str) -> Outcome {
-    let local = LocalArgs {
-        workers: None,
-        slots: None,
-    };
+    let local = LocalArgs::default();
     Foreground::with(global, IfMissing::Fail, local, async |front| {
         let row = documents::find_sweep(&front.link.fleet, selector).await?;
         let resume = format!("bonfire sweep resume {}{}", row.sweep, front.link.flags());

@@ -7,12 +7,12 @@ use bonfire_worker::Gpus;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
-use super::LocalArgs;
+use super::LocalSize;
 
 #[derive(Clone, Debug, Args)]
 pub struct Up {
     #[command(flatten)]
-    pub local: LocalArgs,
+    pub local: LocalSize,
     /// Port on 127.0.0.1; 0 selects a free port
     #[arg(long, default_value_t = 7400)]
     pub port: u16,
@@ -66,7 +66,7 @@ pub struct Coordinator {
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',', value_parser = parse_address)]
     pub join: Vec<String>,
     /// With --join, after the loss of most coordinators or after a restore: continue the fleet from
-    /// this data directory alone. Use this flag only once
+    /// this data directory alone. Use this flag only once. It is refused while a majority runs
     #[arg(long)]
     pub anew: bool,
     /// A worker that is silent for this long is lost, and its trials start elsewhere, such as 5m

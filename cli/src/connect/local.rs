@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::args::{Global, LocalArgs};
+use crate::args::{Global, LocalSize};
 use crate::output::{note, warn};
 
 pub use self::sweep_lock::{SweepLock, is_sweep_locked};
@@ -282,7 +282,7 @@ impl LocalCoordinator {
 
     /// Starts the workers of a fleet in this process. They keep working when the fleet's own token
     /// is replaced.
-    pub fn start_workers(&self, local: LocalArgs) -> Workers {
+    pub fn start_workers(&self, local: LocalSize) -> Workers {
         let mut workers = Workers::new(self.data(), None);
         let token = self.worker_token().unwrap_or(self.token());
         workers.start(&self.address(), token, local);
@@ -368,7 +368,7 @@ impl Workers {
     /// one, they connect to that.
     ///
     /// - `address`: the address of the current coordinator.
-    pub fn start(&mut self, address: &str, token: &Token, local: LocalArgs) {
+    pub fn start(&mut self, address: &str, token: &Token, local: LocalSize) {
         let cores = bonfire_worker::cores();
         let count = local.workers.unwrap_or(1);
         let cores_each = (cores / usize::from(count)).max(1);

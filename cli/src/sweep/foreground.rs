@@ -6,7 +6,6 @@ mod fit;
 mod pools;
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -26,7 +25,7 @@ use crate::connect::signals::{Signals, stop_now};
 use crate::connect::{IfMissing, Link, RESTART};
 use crate::output::errors::Exit;
 use crate::output::progress::Display;
-use crate::output::{hint, is_json, note, warn_always};
+use crate::output::{hint, note};
 use crate::sweep::logs;
 
 /// Time between two checks of a sweep that does not change.
@@ -144,7 +143,7 @@ impl Foreground {
             }
         };
         let link = signals.run_unless_stopped(open).await?;
-        let has_flags = local.workers.is_some() || local.slots.is_some();
+        let has_flags = local.size.workers.is_some() || local.size.slots.is_some();
         if has_flags && !link.lacks_workers().await? {
             let text = format!(
                 "a fleet is already running for {}: --workers and --slots only apply to workers that this command starts",
@@ -211,29 +210,33 @@ impl Foreground {
         hint(&ask_hint(sweep, self.link.flags()));
     }
 
+    /// Refuses to train in the data directory of a stopped fleet, unless the user insists.
+    ///
+    /// # Errors
+    /// The workers of that fleet may still be training, or the coordinator does not answer.
+    async fn check_no_stopped_fleet(&self) -> Result<(), Error> {
+        if self.workers.is_some() || self.local.force {
+            return Ok(());
+        }
+        let Some(stranded) = self.link.stranded_workers().await? else {
+            return Ok(());
+        };
+        let text = format!(
+            "{stranded}; training here would set their trials back to the last stored checkpoints"
+        );
+        Err(Error::failed(text).hint(format!(
+            "{RESTART}. Or choose another directory with --data, or add --force to train here all the same"
+        )))
+    }
+
     /// Starts local workers, unless other processes have workers for this coordinator. First pauses
     /// sweeps that were left in the state `running`, for example by a killed `run`, so that they do
     /// not use the slots. `keep` is not paused.
     ///
     /// # Errors
-    /// The coordinator does not answer, or a person would lose the work of a stopped fleet.
+    /// As [`Foreground::check_no_stopped_fleet`].
     pub async fn start_workers(&mut self, keep: Option<&str>) -> Result<(), Error> {
-        if self.workers.is_none()
-            && let Some(stranded) = self.link.stranded_workers().await?
-        {
-            let text = format!(
-                "{stranded}; training here sets their trials back to the last stored checkpoints"
-            );
-            // Scripts for earlier versions continue a fleet's sweeps in this way, so only a person
-            // at a terminal is refused.
-            let is_person = io::stdin().is_terminal() && io::stderr().is_terminal() && !is_json();
-            if is_person && self.local.workers.is_none() && self.pools.is_none() {
-                return Err(Error::failed(text).hint(format!(
-                    "{RESTART}. To train here all the same, add --workers 1"
-                )));
-            }
-            warn_always(&text);
-        }
+        self.check_no_stopped_fleet().await?;
 
         let fleet = &self.link.fleet;
         if self.workers.is_none()
@@ -259,7 +262,7 @@ impl Foreground {
                 }
             }
             if self.pools.is_none() {
-                workers.start(fleet.address(), fleet.token(), self.local);
+                workers.start(fleet.address(), fleet.token(), self.local.size);
             }
             self.workers = Some(workers);
         }

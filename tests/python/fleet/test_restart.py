@@ -1,6 +1,5 @@
 """A single coordinator that is stopped and started again, and commands in its folder."""
 
-import os
 import subprocess
 
 import pytest
@@ -53,9 +52,14 @@ def test_training_in_the_folder_of_a_stopped_fleet_is_refused_if_workers_may_tra
     advice = fleet.execute([*bonfire, "sweep", "watch", "last"]).stderr
     assert ("sweep resume" if has_own_worker else "start the coordinator again") in advice
     job = [*bonfire, "run", "--", "true"]
-    outer, inner = os.openpty()
-    with open(outer, "rb", 0) as screen, open(inner, "r+b", 0) as terminal:
-        code = subprocess.run(job, cwd=fleet.cwd, stdin=terminal, stderr=terminal, timeout=60).returncode
-        assert (code, b"--workers 1" in screen.read(4096)) == ((0, False) if has_own_worker else (1, True))
-    in_script = fleet.execute(job)
-    assert (in_script.returncode, "may still be training" in in_script.stderr) == (0, not has_own_worker)
+    if not has_own_worker:
+        for words in ["run", "--workers=1", "--", "true"], ["sweep", "resume", "last"], ["trial", "resume", "last/0"]:
+            refused = fleet.execute([*bonfire, *words])
+            assert refused.returncode == 1 and "may still be training" in refused.stderr and "--force" in refused.stderr
+        assert fleet.execute([*bonfire, "sweep", "list"]).stdout.count("running") == 1
+        pages = fleet.spawn("open", "open", "--print", "--data", fleet.data)
+        wait_until(lambda: "Ctrl-C" in fleet.log_of("open").read_text(), process=pages, details=fleet.logs)
+        assert "may still be training" in fleet.execute(job).stderr
+        job.insert(-2, "--force")
+    done = fleet.execute(job)
+    assert done.returncode == 0, done.stderr

@@ -3,24 +3,28 @@
 
 use std::fs;
 
-use bonfire_client::{Error, documents, text};
+use bonfire_client::{Error, Location, documents, text};
 use bonfire_domain::id::WorkerId;
 use bonfire_domain::view::FleetDocument;
 use bonfire_store::ownership::LOCK_FILE;
 
-use super::{WORKERS, has_local_workers};
+use super::{Owner, WORKERS, has_local_workers};
 use crate::connect::Link;
 
 impl Link {
-    /// A sentence about such workers, if this command has opened the data directory of their fleet.
+    /// A sentence about such workers, if a command has opened the data directory of their fleet.
+    /// That may also be another command, such as `open`.
     ///
     /// # Errors
     /// The coordinator does not answer.
     pub async fn stranded_workers(&self) -> Result<Option<String>, Error> {
-        let data = self.local().map(|local| local.data());
-        let Some(data) = data.filter(|data| has_local_workers(data).is_none()) else {
+        let Location::Directory(data) = &self.location else {
             return Ok(None);
         };
+        if self.owner() == Owner::Fleet || has_local_workers(data).is_some() {
+            return Ok(None);
+        }
+
         // The workers of `up` have ended with their coordinator. Their lock files have their ids.
         let folders = fs::read_dir(data.join(WORKERS))
             .into_iter()
@@ -36,7 +40,10 @@ impl Link {
         let busy = fleet
             .workers
             .iter()
-            .filter(|one| !one.running.is_empty() && !ended.contains(&one.id))
+            .filter(|one| {
+                !one.running.is_empty() && (self.local().is_some() || one.state != "ready")
+            })
+            .filter(|one| !ended.contains(&one.id))
             .count();
         Ok((busy > 0).then(|| {
             format!(

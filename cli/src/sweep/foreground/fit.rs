@@ -64,7 +64,7 @@ impl Foreground {
             JOIN_MAX
         };
         let local_workers = match self.workers {
-            Some(_) => usize::from(self.local.workers.unwrap_or(1)),
+            Some(_) => usize::from(self.local.size.workers.unwrap_or(1)),
             None => 0,
         };
 

@@ -14,9 +14,12 @@ impl Foreground {
     /// has its own workers.
     ///
     /// # Errors
-    /// The file of the pools cannot be read, or another command has a coordinator without pools.
+    /// The file of the pools cannot be read, another command has a coordinator without pools, or
+    /// the data directory belongs to a stopped fleet.
     pub async fn use_pools_of(&mut self, sweep: &str) -> Result<(), Error> {
-        let has_flags = self.local.workers.is_some() || self.local.slots.is_some();
+        self.check_no_stopped_fleet().await?;
+
+        let has_flags = self.local.size.workers.is_some() || self.local.size.slots.is_some();
         let is_decided = self.pools.is_some() || has_flags || self.link.owner() == Owner::Fleet;
         let Some(file) = self.link.pool_file(sweep).filter(|_| !is_decided) else {
             return Ok(());
