@@ -16,6 +16,12 @@ pub enum StartError {
         data.display()
     )]
     Joined { data: PathBuf },
+    #[error(
+        "--anew is only for a fleet that has lost its majority, but this one still runs at {}: start this coordinator without --anew; \
+         to drop what the fleet has stored without this one, stop the others first",
+        running.join(", ")
+    )]
+    MajorityRuns { running: Vec<String> },
     #[error("cannot prepare the connection to the MLflow server: {0}")]
     Mlflow(String),
     #[error("cannot listen on {listen}: {source}")]

@@ -7,6 +7,7 @@
 //! Each change of the group's members begins a new *generation*, which has a new log.
 
 mod access;
+mod anew;
 mod bootstrap;
 mod catch_up;
 mod first_snapshot;

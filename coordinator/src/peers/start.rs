@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::interface::{self, PeerServer};
-use super::{Node, bootstrap, first_snapshot, runs_follower};
+use super::{Node, anew, bootstrap, first_snapshot, runs_follower};
 use crate::config::CoordinatorConfig;
 use crate::config::data_dir::has_log;
 use crate::config::error::{RunError, StartError};
@@ -30,6 +30,10 @@ pub(crate) async fn start(
     let mut disk = tokio::task::spawn_blocking(move || Disk::open(&disk_config))
         .await
         .map_err(|_| RunError::Panicked)??;
+
+    if config.anew {
+        anew::check_majority_is_lost(disk.data.path(), &disk.tokens.fleet()).await?;
+    }
     disk.attach_store(&config).await?;
 
     if config.anew {

@@ -44,15 +44,18 @@ pub(crate) fn is_joined(data: &Path) -> bool {
 
 /// Whether a data directory belongs to a group that has formed, and has other coordinators.
 pub(crate) fn has_others(data: &Path) -> bool {
-    let text = std::fs::read(data.join(FILE)).unwrap_or_default();
-    serde_json::from_slice::<Coordinators>(&text).is_ok_and(|nodes| nodes.addresses.len() > 1)
+    stored_group(data).is_some_and(|nodes| nodes.addresses.len() > 1)
 }
 
 /// The node id of a data directory that belongs to one of several coordinators.
 pub fn node_of(data: &Path) -> Option<u64> {
+    stored_group(data).map(|nodes| nodes.own_id)
+}
+
+/// `None` if the data directory has no group, or its file cannot be read.
+pub(crate) fn stored_group(data: &Path) -> Option<Coordinators> {
     let text = std::fs::read(data.join(FILE)).ok()?;
-    let nodes: Coordinators = serde_json::from_slice(&text).ok()?;
-    Some(nodes.own_id)
+    serde_json::from_slice(&text).ok()
 }
 
 /// Stores the group.

@@ -143,6 +143,21 @@ def test_one_becomes_three_and_lost_ones_are_replaced(tmp_path):
         one.run("dataset", "update", "towns")
 
 
+def test_anew_is_refused_while_the_stored_group_has_a_majority(three):
+    three.wait()
+    stray, other, _ = three.ports
+    group = (three.folder / str(stray) / "nodes.json").read_text()
+    alone = ["coordinator", "--data", three.folder / str(stray), "--port", stray, "--join", f"127.0.0.1:{stray}"]
+    # With one of the others, a usual start gives the fleet its majority back.
+    for port in stray, other:
+        three.kill(port)
+        refused = subprocess.run([BONFIRE, *map(str, alone), "--anew"], capture_output=True, text=True, timeout=60)
+        assert refused.returncode == 1 and "start this coordinator without --anew" in refused.stderr
+    assert (three.folder / str(stray) / "nodes.json").read_text() == group
+    three.start(stray)
+    three.leader()
+
+
 def test_replaced_coordinators_that_return_do_not_stay_a_second_fleet(three):
     three.wait()
     first, *others = three.ports

@@ -1,0 +1,45 @@
+//! Refuses `--anew` while the stored group can still work. A new group would stop the other
+//! coordinators, and drop everything that they have stored without this one.
+
+use std::path::Path;
+
+use bonfire_proto::Token;
+use tokio::task::JoinSet;
+
+use super::bootstrap::PeerStatus;
+use super::requests::{PeerError, get_json};
+use crate::config::error::StartError;
+use crate::replication::group::stored_group;
+
+/// Asks the stored members, whatever `--join` lists. This coordinator counts towards the majority,
+/// because it would complete one if it started as usual.
+pub(super) async fn check_majority_is_lost(data: &Path, token: &Token) -> Result<(), StartError> {
+    let Some(group) = stored_group(data) else {
+        return Ok(());
+    };
+
+    let mut requests = JoinSet::new();
+    for (_, address) in group.others() {
+        let address = address.clone();
+        let token = token.clone();
+        requests.spawn(async move { is_in_group(&address, &token).await.then_some(address) });
+    }
+    let mut running: Vec<String> = requests.join_all().await.into_iter().flatten().collect();
+    running.sort();
+
+    let has_majority = 2 * (running.len() + 1) > group.addresses.len();
+    if has_majority && !running.is_empty() {
+        return Err(StartError::MajorityRuns { running });
+    }
+    Ok(())
+}
+
+/// A replacement with a new data directory belongs to no group yet, and has nothing to lose.
+async fn is_in_group(address: &str, token: &Token) -> bool {
+    match get_json::<PeerStatus>(address, token, "/v1/peers").await {
+        Ok(status) => !status.addresses.is_empty(),
+        // The token may have been replaced while this coordinator was stopped.
+        Err(PeerError::OtherToken) => true,
+        Err(PeerError::Failed(_)) => false,
+    }
+}
