@@ -124,8 +124,8 @@ pub struct Limits {
     pub trial_seconds_max: Option<std::num::NonZeroU32>,
     /// An interactive job ends after this time with idle GPUs and no input.
     pub interactive_idle_seconds: Option<std::num::NonZeroU32>,
-    /// How long workers keep outputs that could not be stored.
-    pub output_keep_seconds: u64,
+    /// How long workers keep outputs that could not be stored. `None`: for ever.
+    pub output_keep_seconds: Option<u64>,
     /// Age after which uploaded blobs are deleted if nothing uses them.
     pub blob_orphan_seconds: u64,
     /// How long the object store keeps the files that a backup refers to.
@@ -161,7 +161,7 @@ impl Default for Limits {
             trial_seconds_default: None,
             trial_seconds_max: None,
             interactive_idle_seconds: None,
-            output_keep_seconds: bonfire_domain::model::outputs::KEEP_SECONDS,
+            output_keep_seconds: None,
             blob_orphan_seconds: 3_600,
             backup_keep_seconds: 7 * 24 * 3_600,
             journal_bytes_max: 8 << 20,

@@ -5,8 +5,7 @@ use std::time::Duration;
 use bonfire_client::documents;
 use bonfire_client::logs::{LogEntry, LogReader};
 use bonfire_client::{Error, ErrorKind, RECONNECTING, text};
-use bonfire_domain::model::outputs::REPLACED_NOTE;
-use bonfire_domain::view::{SweepDocument, SweepRow, SweepStatus, TrialStatus};
+use bonfire_domain::view::{SweepRow, SweepStatus, TrialStatus};
 use bonfire_proto::client::Fleet;
 use tokio::sync::mpsc;
 
@@ -171,23 +170,4 @@ impl LogTail {
         let row: SweepRow = documents::get(&self.fleet, &path).await?;
         Ok(row.state == SweepStatus::Running)
     }
-}
-
-/// How many replaced checkpoints the best trial, or else the first one, has deleted from its
-/// folder. Only its log has that number.
-pub async fn replaced_checkpoints(fleet: &Fleet, sweep: &SweepDocument) -> Option<String> {
-    const LAST_LINES: usize = 30;
-    let trial = sweep
-        .best
-        .as_ref()
-        .map(|best| &best.trial)
-        .or(sweep.trials.first().map(|first| &first.trial))?;
-    let lines = LogReader::new(Some(LAST_LINES))
-        .all(fleet, trial)
-        .await
-        .ok()?;
-    let line = lines
-        .iter()
-        .rfind(|line| line.text.ends_with(REPLACED_NOTE))?;
-    Some(format!("{trial}: {}", text::visible(&line.text)))
 }

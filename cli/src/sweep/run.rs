@@ -401,7 +401,6 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
 
     let hints = [
         not_kept(document),
-        super::logs::replaced_checkpoints(&front.link.fleet, document).await,
         unfinished::hint(document, flags),
         optimism(&front.link, document).await,
         idle_gpus(&front.link, name).await,

@@ -27,6 +27,24 @@ const PROGRAM: &str = "kind: sweep\nversion: 1\nname: own\ncommand: [python3, a.
     limit: { trials: 9 }\n  parameters: { lr: { min: 1e-4, max: 1e-1 }, depth: { values: [18, 34] } }\n";
 
 #[test]
+fn only_a_number_of_checkpoints_in_the_spec_limits_checkpoint_files() {
+    for (keep, is_limited) in [
+        ("", false),
+        ("checkpoint.keep.trials: 2", false),
+        ("checkpoint.keep.last: 1", true),
+        ("checkpoint: { keep: { best: 2 } }", true),
+        ("checkpoint.keep.every: 5", true),
+    ] {
+        let spec = read(format!("{PROGRAM}{keep}").as_bytes());
+        assert_eq!(spec.limits_checkpoint_files(), is_limited, "{keep}");
+        check_round_trip(&spec);
+
+        let edit = spec.edit(&[("resources.priority".to_owned(), "3".to_owned())]);
+        assert_eq!(edit.unwrap().spec.checkpoint, spec.checkpoint, "{keep}");
+    }
+}
+
+#[test]
 fn specs_with_programs_can_be_written_and_read_again() {
     let spec = read(PROGRAM.as_bytes());
     check_round_trip(&spec);

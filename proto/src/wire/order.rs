@@ -298,6 +298,7 @@ impl From<WorkerStatus> for pb::WorkerStatus {
                 .collect(),
             disk_full: status.disk_full,
             disk_error: truncate(status.disk_error, DETAIL_BYTES_MAX),
+            unstored_outputs: truncate(status.unstored_outputs, DETAIL_BYTES_MAX),
             runs: status.runs.into_iter().map(Into::into).collect(),
             unstarted: status.unstarted.into_iter().map(Into::into).collect(),
             waiting_for_disk: status
@@ -359,6 +360,11 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
             health_conditions: super::health_condition::health_conditions(m.troubles)?,
             disk_full: m.disk_full,
             disk_error: text("status.disk_error", m.disk_error, DETAIL_BYTES_MAX)?,
+            unstored_outputs: text(
+                "status.unstored_outputs",
+                m.unstored_outputs,
+                DETAIL_BYTES_MAX,
+            )?,
             runs: convert_all(m.runs)?,
             unstarted: attempt_ids("status.unstarted", m.unstarted)?,
             waiting_for_disk: attempt_ids("status.waiting_for_disk", m.waiting_for_disk)?,

@@ -233,6 +233,7 @@ mod tests {
             }],
             disk_full: true,
             disk_error: "/data: Read-only file system".into(),
+            unstored_outputs: "9 MB of outputs in /data/outputs: train/0".into(),
             waiting_for_disk: vec![ID],
             unstarted: vec![ID],
             runs: Vec::from(

@@ -49,12 +49,21 @@ for fold in range(4):
         if way == "bonfire.save": bonfire.log(epoch=epoch, loss=loss); bonfire.save(name)
         time.sleep(0.1)
 """
-    said = run(script, **({} if way == "bonfire.save" else {"checkpoint": {"files": "f*.pt"}}))
+    said = run(script, checkpoint={"keep": {"last": 1}} | ({} if way == "bonfire.save" else {"files": "f*.pt"}))
     bonfire("trial", "artifact", "get", "last/0", ".", "got")
     kept = {path.read_text() for path in Path("got").glob("*.pt")}
     assert kept >= {f"f{fold}e3.pt" for fold in range(4)} and not any("e2" in name for name in kept)
-    assert "replaced checkpoints were deleted; to keep more, raise checkpoint.keep.last" in said
     assert ("epochs of loss begin again" in said) == (way != "new optimiser")
+
+
+def test_a_job_keeps_the_matches_of_checkpoint_files():
+    script = 'for epoch in range(1, 5): step(); open(f"{epoch}.pt", "w").write(str(epoch)); print("epoch", epoch)'
+    Path("train.py").write_text(f"from torch.optim.optimizer import step\n{script}")
+    write_spec(Path(), command=[sys.executable, "train.py"], metrics=METRICS, checkpoint={"files": "*.pt"})
+    bonfire("run", "tune.yaml")
+    bonfire("trial", "artifact", "get", "last/0", ".", "got")
+    bonfire("checkpoint", "export", "last/0", "got/last")
+    assert sorted(path.read_text() for path in Path("got").iterdir()) == ["1", "2", "3", "4"]
 
 
 def test_links_come_back_with_their_targets_and_others_are_named():
@@ -65,7 +74,7 @@ for epoch in range(1, 7):
 links = {"out/chosen": "2.pt", "out/whole": os.path.abspath("out/1.pt"), "latest": "out", "data": "/usr", "up": "../x"}
 for name, target in links.items(): os.symlink(target, name)
 """
-    run(script, checkpoint={"files": "out/*.pt"})
+    run(script, checkpoint={"files": "out/*.pt", "keep": {"last": 1}})
     said = bonfire("trial", "artifact", "get", "last/0", ".", "../got")
     links = {path.name: os.readlink(path) for path in Path("../got").rglob("*") if path.is_symlink()}
     assert links == {"chosen": "2.pt", "whole": "1.pt", "latest": "out"} and "data -> /usr, up -> ../x" in said
@@ -151,7 +160,7 @@ for fold in range(3):
         with open(f"f{fold}e{epoch}.pt", "w") as file: file.write("weights")
         print("epoch", epoch, "loss", 3 * fold + epoch)
 """
-    run(script, checkpoint={"files": "f*.pt"})
+    run(script, checkpoint={"files": "f*.pt", "keep": {"last": 1}})
     bonfire("trial", "artifact", "get", "last/0", ".", "got")
     assert {path.stem for path in Path("got").glob("*.pt")} >= {f"f{fold}e{e}" for fold in range(3) for e in (1, 3)}
     assert not list(Path("got").glob("*e2.pt"))

@@ -1,6 +1,9 @@
 """An output is deleted only if the fleet has it, a person has said so, or its trial is beaten (I23)."""
 
+import json
 import os
+import re
+import shutil
 import signal
 import subprocess
 
@@ -14,6 +17,7 @@ GRID = {"sampler": {"kind": "grid"}, "parameters": {"n": {"values": [2, 1, 3]}}}
 ARRAY = {"command": ["sh", "train.sh", "{n}"], "search": GRID}
 LARGE = 'echo "loss $1" | tee model.pt notes.txt; truncate -s 101000000 model.pt'
 SECRET = 'echo "$API_KEY" >settings.txt; echo weights >model.pt'
+SAVE = 'echo $n >epoch-$n.pt; printf \'{"epoch": %s, "checkpoint": "%s"}\\n\' $n epoch-$n.pt >>"$BONFIRE_METRICS"'
 FOREVER = "while :; do sleep 0.1; done"
 
 
@@ -53,10 +57,41 @@ def test_each_task_of_an_array_keeps_its_model_but_of_a_search_only_the_best(rea
 
 def test_a_trial_that_fails_after_the_best_value_is_not_beaten(ready):
     search = GRID | {"objective": {"metric": "loss", "goal": "minimize"}}
-    script = 'echo "loss $1"; touch $(seq 101); [ "$1" != 1 ]'
+    script = f'{LARGE}; [ "$1" != 1 ]'
     ready.attempt("run", ready.spec(script, **ARRAY | {"search": search}, metrics={"loss": r"loss (\d)"}))
     trials = ready.json("sweep", "show", "last")["trials"]
-    assert {one["parameters"]["n"]: len(ready.names(one["trial"])) for one in trials} == {1: 101, 2: 101, 3: 100}
+    assert {one["parameters"]["n"] for one in trials if "model.pt" in ready.names(one["trial"])} == {1, 2}
+
+
+def test_a_beaten_trial_keeps_any_number_of_small_files(ready):
+    search = GRID | {"objective": {"metric": "loss", "goal": "minimize"}}
+    ready.job(f"{LARGE}; touch $(seq 150)", **ARRAY | {"search": search}, metrics={"loss": r"loss (\d)"})
+    trials = ready.json("sweep", "show", "last")["trials"]
+    assert {one["parameters"]["n"]: len(ready.names(one["trial"])) for one in trials} == {1: 152, 2: 151, 3: 151}
+
+
+@pytest.mark.parametrize(
+    ("settings", "kept"),
+    [
+        ({}, {"epoch-1.pt", "epoch-2.pt", "epoch-3.pt"}),
+        ({"checkpoint.keep.last": 1}, set()),
+        ({"keep": ["epoch-2.pt"]}, {"epoch-2.pt"}),
+    ],
+)
+def test_replaced_checkpoints_are_outputs_unless_the_spec_says_otherwise(ready, settings, kept):
+    ready.job(f"for n in 1 2 3 4; do {SAVE}; done", **settings)
+    assert ready.names() == kept
+    assert [one["epoch"] for one in ready.trial()["checkpoints"]] == [4]
+
+
+def test_a_pause_loses_no_numbered_checkpoint(ready):
+    first = f'n=1; {SAVE}; touch "$MARKS/saved"; {FOREVER}'
+    ready.submit(f'if [ -e "$MARKS/saved" ]; then for n in 2 3; do {SAVE}; done; else {first}; fi')
+    ready.until(lambda: (ready.folder / "saved").exists() and ready.trial()["checkpoints"])
+    ready.run("sweep", "pause", "last")
+    ready.run("sweep", "resume", "last")
+    ready.until(lambda: ready.trial()["state"] == "completed")
+    assert ready.fetch() == {f"epoch-{n}.pt": b"%d\n" % n for n in (1, 2, 3)}
 
 
 def test_a_later_start_may_write_a_file_in_the_place_of_a_folder(ready):
@@ -109,6 +144,27 @@ def test_a_file_with_a_secret_stays_on_the_worker_until_a_person_says_so(ready, 
         ready.coordinator(output_keep_seconds=1)
         ready.until(lambda: "output_keep_seconds" in ready.trial("job/0")["not_kept"][0])
     ready.until(lambda: not list((ready.folder / "w1/outputs").glob("*")))
+
+
+def test_unstored_outputs_do_not_expire_and_an_alert_names_them_before_the_disk_is_full(jobs):
+    jobs.coordinator(output_bytes_max=10)
+    jobs.worker()
+    old = named_path(jobs.job("truncate -s 1000 model.pt", name="old"))
+    jobs.end("w1")
+    (record,) = (jobs.folder / "w1/outputs").glob("*/record.json")
+    record.write_text(json.dumps(json.loads(record.read_text()) | {"since": 0}))
+    jobs.worker()
+
+    # The file has no blocks, but a size that the disk could not hold ten times.
+    large = named_path(jobs.job(f"truncate -s {shutil.disk_usage(jobs.folder).free // 2} model.pt"))
+    jobs.until(lambda: "job-" in str(jobs.json("fleet", "status")["attention"]))
+    (alert,) = jobs.json("fleet", "status")["attention"]
+    assert (alert["state"], alert["worker"]) == ("unstored-outputs", "w1")
+    assert re.search(r"job-\w+/0, old-\w+/0", alert["text"]) and str(jobs.folder / "w1/outputs") in alert["text"]
+
+    shutil.rmtree(large.parents[2])
+    jobs.until(lambda: "job-" not in str(jobs.json("fleet", "status")["attention"]))
+    assert old.exists()
 
 
 def test_the_workers_of_a_local_run_leave_such_a_file_until_its_sweep_is_deleted(jobs):

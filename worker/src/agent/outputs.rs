@@ -34,7 +34,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::model::outputs::{Delivery, Writer, WriterStatus};
 use bonfire_launch::secrets::secrets_of;
 use bonfire_proto::client::ClientError;
-use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
+use tokio::sync::{Mutex, OwnedMutexGuard, oneshot, watch};
 use tokio_util::task::TaskTracker;
 
 pub(super) use self::calls::request_policy;
@@ -79,6 +79,8 @@ pub struct OutputStorage {
     last_full_disk: full_disk::LastFullDisk,
     last_tries: Arc<Mutex<retained_folders::StoreTriesByFolder>>,
     is_storing: Arc<AtomicBool>,
+    /// See [`OutputStorage::space_alert`].
+    space_alert: watch::Sender<Option<String>>,
     deletions: TaskTracker,
 }
 
@@ -117,6 +119,7 @@ impl OutputStorage {
             belongs_to_account: false,
             last_tries: Arc::default(),
             is_storing: Arc::default(),
+            space_alert: watch::Sender::new(None),
             deletions: TaskTracker::new(),
         }
     }
@@ -129,6 +132,7 @@ impl OutputStorage {
             belongs_to_account: true,
             last_tries: Arc::default(),
             is_storing: Arc::default(),
+            space_alert: watch::Sender::new(None),
             ..self.clone()
         }
     }

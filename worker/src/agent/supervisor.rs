@@ -312,6 +312,7 @@ impl SlotSupervisors {
     /// Adds to a heartbeat what the attempts wait for, and the load of the GPUs.
     pub(super) fn add_to_heartbeat(&self, status: &mut WorkerStatus) {
         status.gpus = self.health.monitor.loads();
+        status.unstored_outputs = self.loaders.space_alerts();
         for attempt in self.attempts() {
             status.loading.extend(attempt.loading());
             status.uploading.extend(attempt.last_uploads());

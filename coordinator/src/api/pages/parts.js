@@ -46,7 +46,7 @@ const TONES = {
   warn: ["paused", "draining", "closed", "checking", "occupied", "avoided", "away", "waiting", "shifting", "full", "busy", "awaits-owner"],
   bad: [
     "failed", "lost", "unreachable", "quarantined", "unhealthy", "no-driver", "no-engine", "disk-full", "diverged", "changed", "rolled back",
-    "stranded", "blocked", "webhook-failing",
+    "stranded", "blocked", "webhook-failing", "unstored-outputs",
   ],
 };
 

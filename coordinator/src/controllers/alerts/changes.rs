@@ -7,7 +7,8 @@ use bonfire_domain::cluster::{Cluster, Sweep, SweepState};
 use bonfire_domain::leader::Leader;
 use bonfire_domain::model::hold::machine_of;
 use bonfire_domain::view::alerts::{
-    AlertDocument, BLOCKED, DISK_FULL, LOST, UNREACHABLE, workers_of_unknown_health,
+    AlertDocument, BLOCKED, DISK_FULL, LOST, UNREACHABLE, UNSTORED_OUTPUTS,
+    workers_of_unknown_health,
 };
 use serde_json::{Value, json};
 
@@ -181,7 +182,7 @@ fn start_delay(alert: &AlertDocument) -> Duration {
 
 fn end_delay(alert: &AlertDocument) -> Duration {
     match alert.state.as_str() {
-        UNREACHABLE | DISK_FULL => RECOVERY_MIN,
+        UNREACHABLE | DISK_FULL | UNSTORED_OUTPUTS => RECOVERY_MIN,
         _ => Duration::ZERO,
     }
 }
@@ -199,6 +200,7 @@ fn end_text(alert: &AlertDocument, subjects: &Subjects) -> String {
             None => format!("{name} was removed, or has come back under another name"),
         },
         (DISK_FULL, _) => format!("the disk of {name} is no longer full"),
+        (UNSTORED_OUTPUTS, _) => format!("unstored outputs no longer fill the disk of {name}"),
         (BLOCKED, _) if subjects.sound_steps.contains(&name) => {
             format!("{name} no longer blocks its pipeline")
         }

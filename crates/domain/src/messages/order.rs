@@ -355,6 +355,9 @@ pub struct WorkerStatus {
     /// Why the data directory cannot be written: its path and the system's error. Empty if the
     /// directory is writable, and for older workers.
     pub disk_error: String,
+    /// Names the outputs that exist only on this worker, if its disk is running out of space.
+    /// Otherwise empty.
+    pub unstored_outputs: String,
     /// The attempts that cannot go on until the disk can be written.
     pub waiting_for_disk: Vec<AttemptId>,
     /// Members on this worker that cannot connect to another member.

@@ -94,6 +94,7 @@ impl RestoreMark {
             replaces: _,
             disk_full: _,
             disk_error: _,
+            unstored_outputs: _,
             gpus: _,
             job_time: _,
             health_conditions: _,

@@ -22,18 +22,12 @@ use crate::id::AttemptId;
 pub const FILES_MAX: usize = 100_000;
 /// The maximum total size of an attempt's files if the spec's `keep` names them.
 pub const NAMED_BYTES_MAX: u64 = 2 << 40;
-/// The default for the time after which a worker deletes outputs that the fleet has not stored.
-pub const KEEP_SECONDS: u64 = 30 * 24 * 3_600;
 
 /// The folder among a trial's artifacts with the checkpoints that did not reach the fleet.
 pub const UNSTORED: &str = "unstored-checkpoints";
 /// The topic of the warning that a program in place has outputs which its worker could not copy.
 pub const UNCOPIED_OUTPUTS: &str = "keep";
 
-/// The end of the line in a trial's log that says how many older checkpoints were deleted. `bonfire
-/// run` repeats that line.
-pub const REPLACED_NOTE: &str =
-    "deleted; to keep more, raise checkpoint.keep.last, or name the files in keep";
 /// The extensions of files with model weights.
 #[rustfmt::skip]
 pub const WEIGHTS: &[&str] = &[
@@ -90,8 +84,8 @@ pub struct OutputPolicy {
     /// The number of bytes that fit on the coordinator's disk.
     pub room_bytes: u64,
     pub blob_bytes_max: u64,
-    /// See [`KEEP_SECONDS`].
-    pub keep_seconds: u64,
+    /// The time after which a worker deletes outputs that the fleet has not stored. `None`: never.
+    pub keep_seconds: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -118,6 +112,10 @@ pub struct AttemptFacts {
     pub stored_steps: Vec<u64>,
     /// The last step of any checkpoint that the fleet is known to have had.
     pub newest_step: Option<u64>,
+    /// The step of the trial's best checkpoint.
+    pub best_step: Option<u64>,
+    /// Whether this attempt is the trial's whole training: none came before, and none will follow.
+    pub is_only_attempt: bool,
     /// What earlier deliveries of this attempt have stored.
     pub stored_files: usize,
     pub stored_bytes: u64,

@@ -59,7 +59,13 @@ const STEERING: &[Setting] = &[
     setting!("resources.preemptible", resources.preemptible),
     setting!("retry.attempts", retry.attempts),
     setting!("retry.lost", retry.lost),
-    setting!("checkpoint.keep.last", checkpoint.keep_last),
+    Setting {
+        copy: |to, from| {
+            to.checkpoint.keep_last = from.checkpoint.keep_last;
+            to.checkpoint.sets_default_keep = from.checkpoint.sets_default_keep;
+        },
+        ..setting!("checkpoint.keep.last", checkpoint.keep_last)
+    },
     setting!("checkpoint.keep.best", checkpoint.keep_best),
     setting!("checkpoint.keep.every", checkpoint.keep_every),
     setting!("checkpoint.keep.trials", checkpoint.keep_trials),

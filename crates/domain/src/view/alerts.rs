@@ -17,6 +17,8 @@ use crate::placement::check_fit;
 pub const LOST: &str = "lost";
 pub const UNREACHABLE: &str = "unreachable";
 pub const DISK_FULL: &str = "disk-full";
+/// Outputs exist only on a worker, whose disk is running out of space.
+pub const UNSTORED_OUTPUTS: &str = "unstored-outputs";
 pub const AWAITS_OWNER: &str = "awaits-owner";
 /// A job in place may still run on a lost worker.
 pub const STRANDED: &str = "stranded";
@@ -68,7 +70,8 @@ impl AlertDocument {
 
     /// Whether a worker or a GPU is [set aside](crate::model::hold).
     pub fn is_hold(&self) -> bool {
-        self.worker.is_some() && ![LOST, UNREACHABLE, DISK_FULL].contains(&self.state.as_str())
+        let others = [LOST, UNREACHABLE, DISK_FULL, UNSTORED_OUTPUTS];
+        self.worker.is_some() && !others.contains(&self.state.as_str())
     }
 
     /// False for a worker or a GPU that somebody has closed or drained on purpose.
@@ -190,15 +193,23 @@ fn worker_troubles(
 ) -> Vec<AlertDocument> {
     let mut alerts = Vec::new();
     for worker in cluster.workers() {
+        let unstored = leader.unstored_outputs(cluster, worker.id());
         if let Some(reason) = leader.why_silent(cluster, worker.id()) {
             alerts.push(AlertDocument::of_worker(UNREACHABLE, &worker.info, reason));
-        } else if let Some(reason) = leader.why_disk_full(cluster, worker.id()) {
+        } else if let Some(mut reason) = leader.why_disk_full(cluster, worker.id()) {
+            reason.extend(unstored.map(|unstored| format!("; {unstored}")));
             let running = worker.attempts().map(|(_, id)| id.trial.sweep);
             let waiting = without_worker.iter().filter(|s| fits(s, &worker.info));
             alerts.push(AlertDocument {
                 affected: running.chain(waiting.map(|sweep| sweep.id)).collect(),
                 ..AlertDocument::of_worker(DISK_FULL, &worker.info, reason)
             });
+        } else if let Some(reason) = unstored {
+            alerts.push(AlertDocument::of_worker(
+                UNSTORED_OUTPUTS,
+                &worker.info,
+                reason,
+            ));
         }
     }
     alerts

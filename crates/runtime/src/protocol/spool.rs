@@ -39,6 +39,9 @@ pub const CHUNKS_PREFIX: &str = "checkpoint-";
 /// The folder in the working directory with the checkpoint that is the best one if the others have
 /// the wrong values.
 pub const RIVAL: &str = "possibly-best";
+/// The folder in [`RIVAL`] with the candidates that are not next to the best value. They are
+/// ordinary outputs.
+pub const FURTHER_RIVALS: &str = "further";
 
 /// A version of a file: its name without folders, its size, and the time of its last change in
 /// nanoseconds. Copies have the same.
@@ -191,22 +194,32 @@ pub fn checkpoint_names(spool: &Path) -> String {
     fs::read_to_string(spool.join(NAMES)).unwrap_or_default()
 }
 
-/// Notes that a file, or the files below a folder, are in the checkpoint of `step`. `None`: in one
-/// that another worker reports.
-pub fn note_saved(spool: &Path, path: &Path, step: Option<u64>) {
-    let mut lines = String::new();
-    for (name, (bytes, changed)) in list(path) {
-        // Below a file there is only the file itself, with an empty name.
-        let file = path.join(name);
-        let name = file.file_name().unwrap_or_default().to_string_lossy();
-        lines += &serde_json::to_string(&((name, bytes, changed), step)).unwrap_or_default();
-        lines.push('\n');
-    }
-    append(&spool.join(SAVED), &lines);
+/// The files that one save has put into a checkpoint.
+#[derive(Serialize, Deserialize)]
+pub struct SavedFiles {
+    /// `None` if another worker reports the checkpoint.
+    pub step: Option<u64>,
+    pub versions: Vec<Version>,
 }
 
-/// What [`note_saved`] has noted.
-pub fn saved_versions(spool: &Path) -> Vec<(Version, Option<u64>)> {
+/// Notes that these files, and the files below these folders, are one save. `step`: see
+/// [`SavedFiles::step`].
+pub fn note_saved(spool: &Path, paths: &[PathBuf], step: Option<u64>) {
+    let mut versions = Vec::new();
+    for path in paths {
+        for (name, (bytes, changed)) in list(path) {
+            // Below a file there is only the file itself, with an empty name.
+            let file = path.join(name);
+            let name = file.file_name().unwrap_or_default().to_string_lossy();
+            versions.push((name.into_owned(), bytes, changed));
+        }
+    }
+    let line = serde_json::to_string(&SavedFiles { step, versions }).unwrap_or_default();
+    append(&spool.join(SAVED), &(line + "\n"));
+}
+
+/// What [`note_saved`] has noted, in that order.
+pub fn saved_files(spool: &Path) -> Vec<SavedFiles> {
     json_lines(&spool.join(SAVED))
 }
 

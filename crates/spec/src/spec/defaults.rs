@@ -108,6 +108,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
             keep_trials: None,
             keep_every: None,
             keep_best: 1,
+            sets_default_keep: false,
         },
         retry: RetrySpec {
             attempts: 3,

@@ -366,6 +366,10 @@ pub struct CheckpointSpec {
     /// Every so many checkpoints of a trial, one is kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_every: Option<u32>,
+    /// Whether the spec of a program names `keep.last` or `keep.best`, although all numbers are the
+    /// defaults. See [`Spec::limits_checkpoint_files`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sets_default_keep: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

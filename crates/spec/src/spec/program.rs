@@ -231,6 +231,9 @@ pub(super) const KEYS: [&str; 35] = [
     "notify",
 ];
 
+/// The keys that make bonfire delete a program's other checkpoint files, even at their defaults.
+pub(super) const KEEP_COUNTS: [&str; 2] = ["checkpoint.keep.last", "checkpoint.keep.best"];
+
 /// Whether trials run a user's program.
 pub(super) fn has_command(root: &Node) -> bool {
     root.get("command").is_some()
@@ -279,6 +282,8 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             }
         }
     }
+    let names_count = KEEP_COUNTS.iter().any(|key| root.find(key).is_some());
+    spec.checkpoint.sets_default_keep = names_count && !spec.limits_checkpoint_files();
     spec.resources.choose_gpu_rounding();
     build::check(root, sink);
     env::check(root, sink);
@@ -385,6 +390,16 @@ impl Spec {
     /// See [`Program::never_resumes`].
     pub fn never_resumes(&self) -> bool {
         self.program.iter().any(|program| program.never_resumes)
+    }
+
+    /// Whether the spec says how many checkpoints of a trial stay. Otherwise a program keeps all
+    /// checkpoint files that it has not deleted itself.
+    pub fn limits_checkpoint_files(&self) -> bool {
+        let checkpoint = &self.checkpoint;
+        checkpoint.sets_default_keep
+            || checkpoint.keep_last != 1
+            || checkpoint.keep_best != 1
+            || checkpoint.keep_every.is_some()
     }
 
     /// Whether its trials run in containers.

@@ -35,6 +35,10 @@ impl Spec {
     /// Whether a field exists for the kinds in this spec or its trials.
     fn has(&self, field: &Field) -> bool {
         let has_no_effect = match &self.program {
+            // Written out, these defaults would delete files.
+            Some(_) if program::KEEP_COUNTS.contains(&field.path) => {
+                !self.limits_checkpoint_files()
+            }
             Some(_) => !external::is_in(&program::KEYS, field.path),
             None => self.is_external() && !external::supports(field.path),
         };

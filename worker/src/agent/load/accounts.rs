@@ -54,6 +54,14 @@ impl Loaders {
         std::iter::once(&self.own).chain(self.by_account.values().map(|account| &account.loader))
     }
 
+    /// Names the unstored outputs of all data folders whose disk is running out of space.
+    pub fn space_alerts(&self) -> String {
+        let alerts = self
+            .all()
+            .filter_map(|loader| loader.host.outputs.space_alert());
+        alerts.collect::<Vec<_>>().join(" and ")
+    }
+
     /// The loader for a program that runs under `account`, or without an account.
     ///
     /// # Errors

@@ -76,8 +76,10 @@ impl Loader {
             self.host
                 .outputs
                 .record(writer, &self.spool_of(order), keep, program.secrets.clone());
-        record.is_step =
-            Spec::from_canonical(&order.spec).is_ok_and(|spec| spec.step.file.is_some());
+        if let Ok(spec) = Spec::from_canonical(&order.spec) {
+            record.is_step = spec.step.file.is_some();
+            record.limits_checkpoint_files = spec.limits_checkpoint_files();
+        }
         record.is_in_place = program.here.is_some();
         let folder = AttemptFolders::new(&path, record);
         LockedTrialFolder { folder, lock }.prepare().await

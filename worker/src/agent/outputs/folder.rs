@@ -45,6 +45,8 @@ pub struct OutputRecord {
     pub seal: Option<String>,
     /// `keep` in the spec.
     pub keep: Option<Vec<String>>,
+    /// See `Spec::limits_checkpoint_files`.
+    pub limits_checkpoint_files: bool,
     /// Whether the sweep is a step of a pipeline's file.
     pub is_step: bool,
     /// Whether the program runs in its user's folder. The working directory then has no code, but
@@ -64,11 +66,16 @@ pub struct OutputRecord {
     pub is_discarded: bool,
     /// Whether the checkpoints that did not reach the fleet were turned back into files.
     pub is_unpacked: bool,
-    /// When the fleet first refused the files. The time limit for keeping them counts from then.
+    /// When the fleet first refused the files. The operator's time limit counts from then.
     pub since: Option<WallMs>,
 }
 
 impl OutputRecord {
+    /// Whether the files of replaced checkpoints are outputs like any others.
+    pub(super) fn keeps_checkpoint_files(&self) -> bool {
+        self.keep.is_none() && !self.limits_checkpoint_files
+    }
+
     /// Whether a later step names this file, or a folder above the file, in its `inputs`.
     pub(super) fn is_named_by_step(&self, name: &str) -> bool {
         self.named_by_steps.iter().any(|path| is_within(name, path))

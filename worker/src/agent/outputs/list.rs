@@ -8,9 +8,8 @@ use std::{fs, io};
 
 use bonfire_domain::model::outputs::{Links, RankPart, UNSTORED, is_credentials, link_target};
 use bonfire_runtime::protocol::spool::{
-    CHUNKS_PREFIX, HOME, Listing, RIVAL, SAVES, SHARDS, Version, checkpoint_names,
-    checkpoint_sources, final_versions, guest_lock, saved_versions, sent_files, stamp_of,
-    work_folder,
+    CHUNKS_PREFIX, FURTHER_RIVALS, HOME, Listing, RIVAL, SAVES, SHARDS, Version, checkpoint_names,
+    checkpoint_sources, final_versions, guest_lock, saved_files, sent_files, stamp_of, work_folder,
 };
 
 use super::folder::AttemptFolders;
@@ -38,6 +37,9 @@ pub(super) struct OutputFile {
     /// The modification time, in nanoseconds.
     pub modified: i128,
     pub role: OutputRole,
+    /// Whether the file is in a checkpoint whose path has a number, such as `epoch-3.pt`. A restart
+    /// of the program may save beside such a checkpoint instead of overwriting it.
+    pub is_numbered: bool,
 }
 
 /// The kind of an output file, mainly its relation to the program's checkpoints.
@@ -187,10 +189,9 @@ impl AttemptFolders {
         let names = checkpoint_names(&self.spool);
         let sources = checkpoint_sources(&self.spool);
         let names: BTreeSet<&str> = names.lines().collect();
-        let mut saved = saved_versions(&self.spool);
-        saved.sort_by_key(|(_, step)| *step);
-        let saved: BTreeMap<_, _> = saved.into_iter().collect();
+        let saved = self.roles_of_saved_files();
         let finals = final_versions(&self.spool);
+        let further_rivals = Path::new(RIVAL).join(FURTHER_RIVALS);
 
         let links = if saved.is_empty() {
             Links::new()
@@ -214,25 +215,51 @@ impl AttemptFolders {
                 .unwrap_or_else(|_| file.name.replacen(PARENT, "..", 1).into());
             // A copy elsewhere, such as `best/model.pt`, may have the same version as the
             // checkpoint's source. The program wants that copy to outlast the checkpoint.
-            let is_source = path.ancestors().any(|ancestor| sources.contains(ancestor));
+            let source = path
+                .ancestors()
+                .filter(|path| sources.contains(*path))
+                .last();
+            file.is_numbered =
+                source.is_some_and(|source| source.to_string_lossy().contains(char::is_numeric));
             // The target of a link such as `best.pt`, and a file saved at the end of training, must
             // also outlast the checkpoint. With `keep`, the spec itself says which files stay.
             let must_outlast_checkpoint = self.record.keep.is_none()
                 && (finals.contains(&file.version())
                     || path.ancestors().any(|ancestor| linked.contains(ancestor)));
-            file.role = match saved.get(&file.version()).filter(|_| is_source) {
+            file.role = match saved.get(&file.version()).filter(|_| source.is_some()) {
+                _ if path.starts_with(&further_rivals) => OutputRole::Other,
                 // The file is also in a checkpoint, but that checkpoint has a different value, so
                 // the fleet may delete the checkpoint.
                 _ if path.starts_with(RIVAL) => OutputRole::PossiblyBest,
                 Some(_) if must_outlast_checkpoint => OutputRole::Other,
-                Some(Some(step)) => OutputRole::Saved(*step),
-                Some(None) => OutputRole::Shared,
+                Some(role) => *role,
                 None if file.name.split('/').any(|part| names.contains(part)) => {
                     OutputRole::Unsaved
                 }
                 None => OutputRole::Other,
             };
         }
+    }
+
+    /// The role of each version of a file that went into a checkpoint. The last checkpoint counts.
+    fn roles_of_saved_files(&self) -> BTreeMap<Version, OutputRole> {
+        let mut saves = saved_files(&self.spool);
+        saves.sort_by_key(|save| save.step);
+        let last_shared = saves.iter().rposition(|save| save.step.is_none());
+
+        let mut roles = BTreeMap::new();
+        for (index, save) in saves.into_iter().enumerate() {
+            let role = match save.step {
+                Some(step) => OutputRole::Saved(step),
+                // Without a step, nothing shows whether the fleet still has an earlier checkpoint.
+                None if Some(index) != last_shared && self.record.keeps_checkpoint_files() => {
+                    OutputRole::Other
+                }
+                None => OutputRole::Shared,
+            };
+            roles.extend(save.versions.into_iter().map(|version| (version, role)));
+        }
+        roles
     }
 
     /// The files that ranks other than 0 last passed to a plain `bonfire.save`. Skips ranks that
@@ -322,6 +349,7 @@ pub(super) fn walk(
             bytes,
             modified,
             role,
+            is_numbered: false,
         });
     }
 

@@ -83,8 +83,12 @@ impl Permission {
         is_same_fleet.then_some(Permission("its sweep is deleted"))
     }
 
-    pub fn by_time_limit(since: WallMs, now: WallMs, keep_seconds: u64) -> Option<Permission> {
-        let has_expired = now.0.saturating_sub(since.0) / 1_000 >= keep_seconds;
+    pub fn by_time_limit(
+        since: WallMs,
+        now: WallMs,
+        keep_seconds: Option<u64>,
+    ) -> Option<Permission> {
+        let has_expired = now.0.saturating_sub(since.0) / 1_000 >= keep_seconds?;
         has_expired.then_some(Permission("not stored within limits.output_keep_seconds"))
     }
 

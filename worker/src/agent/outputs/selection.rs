@@ -14,12 +14,9 @@ use super::list::{OutputFile, OutputRole};
 use super::permission::Permission;
 
 const MB: u64 = 1_000_000;
-/// How many files and bytes are kept even for a trial that has lost in a search. Files beyond this
-/// budget are called *large*.
-const USUAL_BUDGET: StorageBudget = StorageBudget {
-    files: 100,
-    bytes: 100 * MB,
-};
+/// How many bytes are kept even for a trial that has lost in a search. Files beyond this budget are
+/// called *large*.
+const USUAL_BYTES_MAX: u64 = 100 * MB;
 const ABOVE_LIMIT: &str =
     "above the fleet's limits.output_bytes_max; what keep names has no such limit";
 const ABOVE_ALL_LIMITS: &str = "above the limit of 100,000 files and 2 TiB";
@@ -86,6 +83,12 @@ impl SelectionRules<'_> {
         // weights.
         let keep = if problems.is_empty() { keep } else { None };
 
+        for file in &mut files {
+            if self.outlasts_checkpoint(file) {
+                file.role = OutputRole::Other;
+            }
+        }
+
         // Among equally important files the newest come first, because training writes its result
         // at the end.
         files.sort_by_cached_key(|file| {
@@ -101,7 +104,10 @@ impl SelectionRules<'_> {
             files: limit.files.saturating_sub(facts.stored_files),
             bytes: limit.bytes.saturating_sub(facts.stored_bytes),
         };
-        let mut usual_budget = remaining_of(USUAL_BUDGET);
+        let mut usual_budget = remaining_of(StorageBudget {
+            files: usize::MAX,
+            bytes: USUAL_BYTES_MAX,
+        });
         let mut total_budget = remaining_of(StorageBudget {
             files: FILES_MAX,
             bytes: NAMED_BYTES_MAX,
@@ -149,6 +155,30 @@ impl SelectionRules<'_> {
 
         let decisions: Vec<OutputDecision> = files.iter().map(&mut decide).collect();
         (files.into_iter().zip(decisions).collect(), problems)
+    }
+
+    /// Whether the file of a checkpoint is an ordinary output, because the fleet has replaced that
+    /// checkpoint, or may still replace it.
+    fn outlasts_checkpoint(&self, file: &OutputFile) -> bool {
+        if !self.record.keeps_checkpoint_files() {
+            return false;
+        }
+
+        // A later attempt does not store the files of this attempt. And if it overwrites a numbered
+        // file after all, it must store its own version, or the artifact would be outdated.
+        let facts = self.facts;
+        let may_be_replaced = file.is_numbered && !facts.is_only_attempt;
+        match file.role {
+            OutputRole::Saved(step) if Some(step) <= facts.newest_step => {
+                let is_retained = facts.stored_steps.contains(&step)
+                    && [facts.newest_step, facts.best_step].contains(&Some(step));
+                may_be_replaced || !is_retained
+            }
+            OutputRole::Shared => {
+                may_be_replaced && Permission::in_checkpoint(file.role, facts).is_some()
+            }
+            _ => false,
+        }
     }
 
     /// Decides about a file without regard to size limits. `None` means: store the file if the

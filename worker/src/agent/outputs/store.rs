@@ -3,18 +3,16 @@
 //! *delivery*.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::cluster::{NOT_KEPT_NOTES_MAX, list_names, not_kept_note};
 use bonfire_domain::model::outputs::{
-    AttemptFacts, Delivery, FileDetails, FileSet, Links, OutputPolicy, REPLACED_NOTE, Writer,
-    link_target,
+    AttemptFacts, Delivery, FileDetails, FileSet, Links, OutputPolicy, Writer, link_target,
 };
 use bonfire_launch::secrets::secrets_of;
 use bonfire_runtime::machine::clock;
-use bonfire_runtime::protocol::spool::checkpoint_sources;
 
 use super::calls::{deliver, request_policy};
 use super::folder::AttemptFolders;
@@ -137,7 +135,6 @@ impl FolderStoreTask<'_> {
             self.messages.push(note);
         }
 
-        self.note_replaced_checkpoints(&deleted, facts);
         delivery.left = self.notes_on(&refused);
         delivery.parts = self.folder.rank_parts().into_values().collect();
         // Even an empty delivery can be needed: it tells the coordinator that a lost worker had no
@@ -158,35 +155,6 @@ impl FolderStoreTask<'_> {
         }
         self.messages.extend(delivery.left);
         Ok(())
-    }
-
-    fn note_replaced_checkpoints(
-        &mut self,
-        deleted: &[(OutputFile, Permission)],
-        facts: &AttemptFacts,
-    ) {
-        let sources = checkpoint_sources(&self.folder.spool);
-        let replaced = deleted.iter().filter(|(file, permission)| {
-            Permission::by_checkpoint_keep(file.role, facts) == Some(*permission)
-        });
-        // A checkpoint may be a folder with many files.
-        let checkpoints: BTreeSet<_> = replaced
-            .map(|(file, _)| Path::new(&file.name))
-            .map(|path| {
-                path.ancestors()
-                    .find(|ancestor| sources.contains(*ancestor))
-                    .unwrap_or(path)
-            })
-            .collect();
-        match checkpoints.len() {
-            0 => {}
-            1 => self
-                .messages
-                .push(format!("1 replaced checkpoint was {REPLACED_NOTE}")),
-            count => self
-                .messages
-                .push(format!("{count} replaced checkpoints were {REPLACED_NOTE}")),
-        }
     }
 
     /// The outputs that have no deletion permit yet.

@@ -313,11 +313,16 @@ impl Sweep {
         };
         let stored_entries: usize = sets.iter().map(|set| set.files.entries.len()).sum();
 
+        let is_broken = record_of(attempt.0).is_none_or(|record| record.failed_or_lost());
+        let is_cancelled =
+            trial.stop_request == Some(StopRequest::Cancel) || trial.state == TrialState::Cancelled;
+
         AttemptFacts {
             is_running,
-            is_broken: record_of(attempt.0).is_none_or(|record| record.failed_or_lost()),
-            is_cancelled: trial.stop_request == Some(StopRequest::Cancel)
-                || trial.state == TrialState::Cancelled,
+            is_broken,
+            is_cancelled,
+            is_only_attempt: trial.attempt.0 == 1 && is_final && !is_broken && !is_cancelled,
+            best_step: self.best_checkpoint(trial.number),
             competes: self.spec.has_objective(),
             is_beaten: is_final && self.is_beaten(trial),
             newest_step: stored_steps.iter().copied().chain(resumed_step).max(),

@@ -1,4 +1,5 @@
-//! Moves trials away from workers whose disk is full or read-only.
+//! Moves trials away from workers whose disk is full or read-only, and names the outputs that fill
+//! such a disk.
 
 use crate::cluster::Cluster;
 use crate::id::{AttemptId, WorkerId};
@@ -14,6 +15,18 @@ impl Leader {
     pub(in crate::leader) fn is_disk_full(&self, worker: WorkerId) -> bool {
         let contact = self.contacts.get(&worker);
         contact.is_some_and(|contact| contact.status.disk_full)
+    }
+
+    /// The outputs that exist only on a worker with little free space, and the remedy.
+    pub fn unstored_outputs(&self, cluster: &Cluster, worker: WorkerId) -> Option<String> {
+        let outputs = &self.contacts.get(&worker)?.status.unstored_outputs;
+        if outputs.is_empty() {
+            return None;
+        }
+        let name = &cluster.worker(worker)?.info.name;
+        Some(format!(
+            "worker {name} is running out of disk space, and has the only copy of {outputs}. bonfire trial show says why they are not stored; otherwise move their folders to another disk, or delete their sweeps"
+        ))
     }
 
     /// Ends an attempt that waits for disk space, if its trial can continue on idle slots. This

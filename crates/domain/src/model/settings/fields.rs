@@ -96,7 +96,8 @@ const FIELDS: &[(&str, OlderWorkers)] = structs! {
         + is_from_fleet => (DEFAULT_TIME, ONLY_FOR_THE_LEADER);
     spec::CheckpointSpec [every, keep_last, keep_best]
         + keep_trials => ("checkpoint.keep.trials", ONLY_FOR_THE_LEADER)
-        + keep_every => (KEEP_EVERY, Ignore("the leader counts what they upload"));
+        + keep_every => (KEEP_EVERY, Ignore("the leader counts what they upload"))
+        + sets_default_keep => (KEEP_EVERY, Ignore("they always delete the files of replaced checkpoints"));
     spec::RetrySpec [attempts, lost];
     spec::TrackingSpec [experiment, tags, description, notify];
     spec::Build [command, product, platform];

@@ -210,13 +210,8 @@ impl CheckpointWriteQueue {
     }
 
     fn note_saved_paths(&self, entry: &QueuedCheckpoint) {
-        for path in &entry.paths {
-            note_saved(
-                &self.spool,
-                path,
-                entry.position.map(|position| position.step),
-            );
-        }
+        let step = entry.position.map(|position| position.step);
+        note_saved(&self.spool, &entry.paths, step);
     }
 
     fn take(&self, is_selected: impl Fn(QueuedCheckpointKey) -> bool) -> Vec<QueuedCheckpoint> {

@@ -185,14 +185,16 @@ impl MemberFileServer {
     }
 
     fn note_saved(&self, files: &FingerprintsByPath) {
+        let mut paths = Vec::new();
         for (path, saved) in files.iter().filter(|_| self.restored.is_some()) {
             let path = self.work.join(path);
             let file = std::fs::metadata(&path);
             if file.is_ok_and(|file| FileFingerprint::of(&file).version() == saved.version()) {
                 note_source(&self.spool, &path);
-                note_saved(&self.spool, &path, None);
+                paths.push(path);
             }
         }
+        note_saved(&self.spool, &paths, None);
     }
 
     fn has_writers(&mut self) -> io::Result<bool> {

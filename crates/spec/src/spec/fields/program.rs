@@ -85,7 +85,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::new(
         "keep",
         TEXTS,
-        "files that the program writes and that become artifacts of the trial, as patterns like those in .gitignore; its other files are deleted. Default: all files; a trial that the search has beaten keeps 100 files and 100 MB",
+        "files that the program writes and that become artifacts of the trial, as patterns like those in .gitignore; its other files are deleted. Default: all files; a trial that the search has beaten keeps 100 MB",
         accessors!(program?.keep),
     ),
     Field::custom(

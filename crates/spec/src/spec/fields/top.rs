@@ -188,7 +188,7 @@ pub(in super::super) const TAIL: &[Field] = &[
     Field::new(
         "checkpoint.keep.last",
         FieldType::int(1, 10_000),
-        "number of newest checkpoints to keep for each trial",
+        "number of newest checkpoints to keep for each trial. If a program's spec sets this key, checkpoint.keep.best or checkpoint.keep.every, the program's other checkpoint files are deleted; otherwise they stay as outputs",
         accessors!(checkpoint.keep_last),
     ),
     Field::new(

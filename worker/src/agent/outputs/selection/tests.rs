@@ -21,7 +21,7 @@ fn check(change: impl Fn(&mut SelectionCase), files: &[(&str, u64)], expected: &
         bytes_max: 100_000 * MB,
         room_bytes: u64::MAX,
         blob_bytes_max: u64::MAX,
-        keep_seconds: 1,
+        keep_seconds: None,
     };
 
     let facts = AttemptFacts {
@@ -42,8 +42,9 @@ fn check(change: impl Fn(&mut SelectionCase), files: &[(&str, u64)], expected: &
         path: name.into(),
         bytes: size * MB,
         modified,
+        is_numbered: name.ends_with("-1.pt"),
         role: match name.split_once('/').unwrap_or((name, "")) {
-            ("saved", step) => OutputRole::Saved(step.parse().unwrap()),
+            ("saved", step) => OutputRole::Saved(step[..1].parse().unwrap()),
             ("shared", _) => OutputRole::Shared,
             ("unsaved", _) => OutputRole::Unsaved,
             (".cache", _) => OutputRole::Cache,
@@ -124,8 +125,43 @@ fn only_a_beaten_trial_deletes_what_is_beyond_the_usual_limit() {
         "!huge.pt out/2.pt +out/1.pt runs/log",
     );
     check(beaten, &FILES[..4], "-huge.pt out/2.pt -out/1.pt runs/log");
-    let many = [&[("old.pt", 1)][..], &[("a", 0); 100]].concat();
-    check(beaten, &many, &format!("old.pt {}-a", "a ".repeat(99)));
+    let many = [&[("old.pt", 1)][..], &[("a", 0); 150]].concat();
+    check(beaten, &many, &format!("old.pt{}", " a".repeat(150)));
+}
+
+#[test]
+fn the_file_of_a_replaced_checkpoint_goes_only_if_the_spec_says_so() {
+    let files = &[("saved/1", 1), ("saved/2", 1)];
+    check(|_| {}, files, "-saved/2 saved/1");
+    check(keep(&["*.png"]), files, "-saved/2 -saved/1");
+    check(
+        |case| case.record.limits_checkpoint_files = true,
+        files,
+        "-saved/2 -saved/1",
+    );
+
+    // The fleet has the checkpoint before the newest only while the trial runs.
+    check(
+        |case| case.facts.stored_steps = vec![1, 2],
+        files,
+        "-saved/2 saved/1",
+    );
+    let best = |case: &mut SelectionCase| {
+        case.facts.stored_steps = vec![1, 2];
+        case.facts.best_step = Some(1);
+    };
+    check(best, files, "-saved/2 -saved/1");
+}
+
+#[test]
+fn a_numbered_checkpoint_is_also_an_output_if_a_restart_may_replace_it() {
+    let files = &[("shared/epoch-1.pt", 1), ("saved/2/epoch-1.pt", 1)];
+    check(|_| {}, files, "saved/2/epoch-1.pt shared/epoch-1.pt");
+    check(
+        |case| case.facts.is_only_attempt = true,
+        files,
+        "-saved/2/epoch-1.pt -shared/epoch-1.pt",
+    );
 }
 
 #[test]
@@ -137,18 +173,18 @@ fn the_file_of_a_checkpoint_goes_only_if_the_fleet_has_had_that_checkpoint() {
         ("saved/2", 1),
         ("saved/1", 1),
     ];
-    check(|_| {}, files, "-saved/1 -saved/2 saved/3 -shared unsaved");
+    check(|_| {}, files, "saved/1 -saved/2 saved/3 -shared unsaved");
     check(
         |case| case.facts.is_running = true,
         files,
-        "-saved/1 -saved/2 saved/3 ?shared unsaved",
+        "saved/1 -saved/2 saved/3 ?shared unsaved",
     );
     let lost = |case: &mut SelectionCase| {
         case.record.is_discarded = true;
         case.facts.is_broken = true;
         case.facts.is_cancelled = true;
     };
-    check(lost, files, "-saved/1 -saved/2 saved/3 shared unsaved");
+    check(lost, files, "saved/1 -saved/2 saved/3 shared unsaved");
     let cancelled = |case: &mut SelectionCase| {
         case.record.is_discarded = true;
         case.facts.is_cancelled = true;
@@ -156,7 +192,7 @@ fn the_file_of_a_checkpoint_goes_only_if_the_fleet_has_had_that_checkpoint() {
     check(
         cancelled,
         files,
-        "-saved/1 -saved/2 -saved/3 -shared -unsaved",
+        "saved/1 -saved/2 -saved/3 -shared -unsaved",
     );
 }
 
