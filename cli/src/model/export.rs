@@ -8,8 +8,10 @@ use bonfire_client::{Client, Error, ErrorKind, cannot_write, documents};
 use bonfire_data::ModelColumns;
 use bonfire_domain::description::{ModelDescription, ModelFormat};
 use bonfire_domain::model::checkpoint::CheckpointPart;
-use bonfire_domain::view::{CheckpointDocument, SEVERAL_MODELS};
+use bonfire_domain::model::outputs::is_within;
+use bonfire_domain::view::{CheckpointDocument, SEVERAL_MODELS, TrialDocument};
 use bonfire_engine::export::{onnx, pytorch};
+use bonfire_runtime::protocol::spool::RIVAL;
 use bonfire_serving::model::origin::{fold_note, value_note};
 use bonfire_serving::model::portable::{self, PortableCheckpoint};
 use bonfire_serving::model::versions::find_registered;
@@ -162,6 +164,9 @@ pub async fn export_checkpoint(link: &Client, args: &ExportWeights) -> Result<Ex
     if !args.of.checkpoint.contains('@') {
         notices(value_note(&document, &trial).as_slice());
     }
+    if args.of.best {
+        notices(candidates_note(&trial).as_slice());
+    }
 
     if let Some(part) = checkpoint_data::files_part(&manifest) {
         let trial = &document.trial;
@@ -232,6 +237,15 @@ fn outdated_archive_note(path: &Path, exported: &CheckpointDocument) -> Option<S
         .name;
     (earlier != exported.checkpoint).then(|| {
         format!("{} still has {earlier}, which bonfire run --from-checkpoint would continue; --all replaces that file", path.display())
+    })
+}
+
+/// A note if the best value may belong to other weights than those that `--best` exports.
+fn candidates_note(trial: &TrialDocument) -> Option<String> {
+    let name = &trial.row.trial;
+    let mut artifacts = trial.artifacts.iter();
+    artifacts.any(|file| is_within(&file.name, RIVAL)).then(|| {
+        format!("bonfire has assumed which checkpoint of {name} has the best value. Evaluate the other candidates too: bonfire trial artifact get {name} {RIVAL} FOLDER")
     })
 }
 

@@ -22,6 +22,8 @@ const HEADINGS_MAX: usize = 16;
 /// buffered the lines.
 const SAME_TIME_WINDOW: Duration = Duration::from_millis(10);
 
+/// The topic of a warning.
+pub const BAR_VALUE: &str = "bar-value";
 const BAR_WARNING: &str = "a progress bar goes on showing a value of the objective while it advances. If that is the value of the epoch \
 before, values and checkpoints are one epoch apart: print a line after each validation, and let the pattern in metrics match only that";
 
@@ -133,7 +135,7 @@ impl PrintedMetricsRecorder {
         let warning = if self.bars.shows_old_values && !was_old {
             format!(
                 "{}\n",
-                json!({ "bonfire": { "warning": ["bar-value", BAR_WARNING] } })
+                json!({ "bonfire": { "warning": [BAR_VALUE, BAR_WARNING] } })
             )
         } else {
             String::new()

@@ -36,7 +36,7 @@ use self::copies::CheckpointFileCopies;
 use self::listing::CheckpointListing;
 use self::members::OtherMembers;
 use self::progress::SaveTracker;
-use self::publish::{TemporaryCheckpointCopy, UnpairedCheckpoint};
+use self::publish::{CandidateCopy, UnpairedCheckpoint};
 use self::timeline::TrainingTimeline;
 use self::writes::{AnnouncedSaveQueue, AnnouncedSaveStatus};
 use super::shards::delete;
@@ -95,6 +95,7 @@ enum WatcherEvent {
     NewTraining(Duration),
     Read(Duration),
     HookRecord(HookRecord),
+    Misread,
     Hurried,
     Signalled,
     Ended(ProgramExitKind),
@@ -241,6 +242,11 @@ impl CheckpointWatcher {
         self.send(WatcherEvent::Read(time));
     }
 
+    /// Notes that a pattern may have read a value that belongs to other weights, or to none.
+    pub fn doubt_values(&self) {
+        self.send(WatcherEvent::Misread);
+    }
+
     /// Notes that there is an order to end the program.
     pub fn hurry(&self) {
         self.send(WatcherEvent::Hurried);
@@ -324,7 +330,7 @@ struct WatcherThread {
     /// Number of complete checkpoints.
     count: u64,
     snapshots: VecDeque<UnpairedCheckpoint>,
-    candidates: CheckpointCandidates<TemporaryCheckpointCopy>,
+    candidates: CheckpointCandidates<CandidateCopy>,
     /// Whether an earlier start has assumed values. The warning about that may have been lost with
     /// the earlier worker.
     has_assumed_earlier: bool,
@@ -355,6 +361,7 @@ impl WatcherThread {
                 Ok(WatcherEvent::NewTraining(time)) => self.progress.timeline.trainings.add(time),
                 Ok(WatcherEvent::Read(time)) => self.progress.timeline.read_until = time,
                 Ok(WatcherEvent::HookRecord(record)) => self.add_record(&record),
+                Ok(WatcherEvent::Misread) => self.candidates.has_misread = true,
                 Ok(WatcherEvent::Hurried) => self.progress.hurry(),
                 Ok(WatcherEvent::Signalled) => self.progress.interrupt(),
                 Ok(WatcherEvent::Ended(exit)) => return self.finish(exit),

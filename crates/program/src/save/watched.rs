@@ -15,7 +15,8 @@ use super::watch::{
     ReportedEvaluation,
 };
 use crate::report::hook::{PythonHook, now};
-use crate::report::metrics::MetricsLine;
+use crate::report::metrics::{MetricsLine, ProgramNote};
+use crate::report::printed::BAR_VALUE;
 use crate::report::reader::ReportReader;
 
 const POSITIONS_MAX: usize = 10_000;
@@ -37,6 +38,8 @@ pub struct WatchedCheckpoints {
     saved_step: Option<u64>,
     /// Whether the last value belongs to a checkpoint that was written before the value.
     is_value_taken: bool,
+    /// Whether the last printed value looks like that of a summary. A further epoch may follow.
+    has_summary: bool,
     is_hurried: bool,
     is_signalled: bool,
 }
@@ -55,6 +58,7 @@ impl WatchedCheckpoints {
             reported_position: (None, None),
             saved_step,
             is_value_taken: false,
+            has_summary: false,
             is_hurried: false,
             is_signalled: false,
         }
@@ -98,6 +102,21 @@ impl CheckpointSaver<'_> {
                     .begin_training(time_of(line, &self.metrics_path, watched.hook()))
             }
             None => self.last_files.begin_training(),
+        }
+    }
+
+    /// Lets the watcher keep further candidates for the best weights, if a note says that a pattern
+    /// may read the wrong values.
+    pub fn watch_note(&mut self, note: Option<&ProgramNote>) {
+        let Some(watched) = &mut self.watched else {
+            return;
+        };
+        match note {
+            Some(ProgramNote::Summary(line)) => watched.has_summary = line.is_some(),
+            Some(ProgramNote::Warning(topic, _)) if topic == BAR_VALUE => {
+                watched.watcher.doubt_values()
+            }
+            _ => {}
         }
     }
 
@@ -150,6 +169,7 @@ impl CheckpointSaver<'_> {
         };
         watched.watcher.add_evaluation(evaluation);
         if std::mem::take(&mut watched.is_value_taken) && is_repeat {
+            watched.watcher.doubt_values();
             reports.warn("checkpoint-value", REPLACED_VALUE);
         }
     }
@@ -189,6 +209,10 @@ impl CheckpointSaver<'_> {
         if !watched.is_hurried && self.trial.requested_end().is_some() {
             watched.is_hurried = true;
             watcher.hurry();
+        }
+
+        if watched.has_summary && exit.is_some() {
+            watcher.doubt_values();
         }
 
         for found in exit.map_or_else(|| watcher.take(), |exit| watcher.finish(exit)) {

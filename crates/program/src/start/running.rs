@@ -78,6 +78,7 @@ impl RunningProgram<'_> {
     }
 
     fn handle_line(&mut self, line: MetricsLine) {
+        self.saver.watch_note(line.note.as_ref());
         let Some(as_written) = self.reports.check_line(line) else {
             return;
         };

@@ -6,8 +6,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bonfire_runtime::protocol::spool::{RIVAL, Version, note_source, versions_below};
+use bonfire_runtime::protocol::spool::{
+    FURTHER_RIVALS, RIVAL, Version, note_source, versions_below,
+};
+use bonfire_store::free_bytes;
 
+use super::candidates::CandidatePlace;
 use super::progress::CompletedSave;
 use super::ranks::without_numbers;
 use super::timeline::SaveTiming;
@@ -17,9 +21,12 @@ use super::{
 };
 use crate::folder::{BESIDE, CheckpointOrigin, copy_with, link_file};
 
-const ASSUMED: &str = "bonfire could not see which value belongs to which checkpoint, so it has assumed their order. Other \
-candidates for the best weights, if there are any, are among the trial's files, in possibly-best. They may miss the best weights if saves \
-or validations lag behind, or if a pipe or a buffer delays the values. To make it certain, call bonfire.save";
+const ASSUMED: &str = "bonfire has assumed which value belongs to which checkpoint, because a pipe, a buffer or work in the background \
+may delay either. The other candidates for the best weights, if there are any, are among the trial's files, in possibly-best. To make it \
+certain, call bonfire.save";
+
+/// The candidates on each side of a value take at most this part of the free space.
+const FREE_SPACE_DIVISOR: u64 = 8;
 
 const CUT_VALIDATION: &str = "a program was ended after a checkpoint and before its next value. If it was validating that checkpoint, \
 the trial continues without that value. To avoid that, save after the validation";
@@ -31,6 +38,13 @@ impl Drop for TemporaryCheckpointCopy {
     fn drop(&mut self) {
         self.0.parent().into_iter().for_each(delete);
     }
+}
+
+/// A checkpoint that may have the best weights.
+pub(super) struct CandidateCopy {
+    copy: TemporaryCheckpointCopy,
+    /// Where the program has saved the checkpoint.
+    original: PathBuf,
 }
 
 /// A complete checkpoint whose position in the training is not known yet.
@@ -144,14 +158,20 @@ impl WatcherThread {
                 {
                     self.best = Some((origin.path.clone(), value));
                 }
-                self.candidates.add_save(timing.start, &pair, || {
-                    let candidate = TemporaryCheckpointCopy(
-                        folder.with_extension("rival").join(copy.0.file_name()?),
-                    );
-                    copy_with(&folder, candidate.0.parent()?, &link_file).ok()?;
-                    delete(&candidate.0.with_file_name(BESIDE));
-                    Some(candidate)
-                });
+                let bytes: u64 = versions_below(&copy.0).iter().map(|file| file.1.1).sum();
+                let room = free_bytes(&self.saves) / FREE_SPACE_DIVISOR / bytes.max(1);
+                self.candidates
+                    .add_save(timing.start, &pair, room as usize, || {
+                        let candidate = TemporaryCheckpointCopy(
+                            folder.with_extension("rival").join(copy.0.file_name()?),
+                        );
+                        copy_with(&folder, candidate.0.parent()?, &link_file).ok()?;
+                        delete(&candidate.0.with_file_name(BESIDE));
+                        Some(CandidateCopy {
+                            copy: candidate,
+                            original: self.work.join(&origin.path),
+                        })
+                    });
             }
 
             match self.trainings.add_missing(&self.work, &folder) {
@@ -227,12 +247,8 @@ impl WatcherThread {
             self.outbox.warn("checkpoint-order", ASSUMED);
         }
 
-        for (distance, copy) in candidates.unwrap_or_default() {
-            // From the working directory, the candidate becomes an artifact.
-            let mut folder = self.private.join(RIVAL);
-            folder.extend((distance > 0).then(|| format!("{distance}-before")));
-            let to = folder.join(copy.0.file_name().unwrap_or_default());
-            if let Err(error) = fs::create_dir_all(&folder).and_then(|()| fs::rename(&copy.0, to)) {
+        for (place, candidate) in candidates.unwrap_or_default() {
+            if let Err(error) = self.keep_candidate(place, &candidate) {
                 self.log(&error);
             }
         }
@@ -266,4 +282,27 @@ impl WatcherThread {
             (None, _) => {}
         }
     }
+
+    /// Moves a candidate into the working directory, from where it becomes an artifact.
+    fn keep_candidate(&self, place: CandidatePlace, candidate: &CandidateCopy) -> io::Result<()> {
+        let copy = &candidate.copy.0;
+        let rivals = self.private.join(RIVAL);
+        let folder = match place {
+            CandidatePlace::Neighbour(0) => rivals,
+            CandidatePlace::Neighbour(distance) => rivals.join(format!("{distance}-before")),
+            // The program has left this checkpoint, so it is an output already.
+            CandidatePlace::Further(_) if is_same_version(copy, &candidate.original) => {
+                return Ok(());
+            }
+            CandidatePlace::Further(number) => {
+                rivals.join(FURTHER_RIVALS).join(format!("save-{number}"))
+            }
+        };
+        fs::create_dir_all(&folder)?;
+        fs::rename(copy, folder.join(copy.file_name().unwrap_or_default()))
+    }
+}
+
+fn is_same_version(copy: &Path, original: &Path) -> bool {
+    versions_below(copy) == versions_below(original)
 }
