@@ -86,6 +86,7 @@ if bonfire.resume:
 for epoch in range(done + 1, 4):
     weight.square().sum().backward()
     optimizer.step()
+    print("uses", optimizer.param_groups[0]["lr"])
     bonfire.log(epoch=epoch, loss=epoch)
     torch.save((optimizer.state_dict(), epoch), "last.pt")
     bonfire.save("last.pt", epoch=epoch)
@@ -93,12 +94,12 @@ for epoch in range(done + 1, 4):
 
 
 @pytest.mark.parametrize("sets_again", [False, True])
-def test_only_a_fork_that_goes_on_with_the_old_learning_rate_gets_a_warning(tmp_path, sets_again):
+def test_a_fork_trains_with_its_own_learning_rate(tmp_path, sets_again):
     (tmp_path / "train.py").write_text(FORKED)
     search = {"objective": {"metric": "loss"}, "sampler": {"kind": "grid"}, "parameters": {"lr": {"values": [0.1]}}}
     write_spec(tmp_path, command=[str(needs.torch_python()), "train.py", "{lr}", str(sets_again)], search=search)
     bonfire = commands_in(tmp_path)
     bonfire("run", "tune.yaml")
     bonfire("trial", "fork", "last/0@1", "--set", "lr=0.02")
-    warnings = json.loads(bonfire("sweep", "show", "last", "-o", "json")).get("warnings", [])
-    assert ["has loaded 0.1" in warning["text"] for warning in warnings] == [True] * (not sets_again)
+    assert "warnings" not in json.loads(bonfire("sweep", "show", "last", "-o", "json"))
+    assert bonfire("trial", "logs", "last/1").count("uses 0.02\n") == 2

@@ -43,7 +43,7 @@ pub struct SanityChecks {
     /// Set if the program continues from a checkpoint.
     restart: Option<RestartDetector>,
     trainings: TrainingDetector,
-    /// Whether `bonfire_observe.py` has seen a step of an optimiser, and so would have seen its old
+    /// Whether `bonfire_observe.py` has seen a step of an optimiser, which has then got a fork's
     /// learning rate.
     has_optimizer: bool,
     /// Number of values of the objective.
@@ -322,7 +322,7 @@ impl ReportReader<'_> {
     }
 
     /// Warns if a fork may still use the old learning rate. Covers the programs that
-    /// `bonfire_observe.py` cannot judge.
+    /// `bonfire_forks.py` cannot correct.
     fn check_rate(&mut self) {
         let is_confirmed = |rate: f64| {
             let mut reported = self.reported.last_values.iter();

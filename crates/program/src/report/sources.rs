@@ -42,7 +42,14 @@ impl ReportSources {
         let order = &trial.begin.order;
         let is_reporter = trial.is_reporter();
         let reads_events = is_reporter && program.tensorboard;
-        let has_new_rate = is_reporter && changed_rates(order).next().is_some();
+        // Each member has an optimiser of its own, so all of them must get a fork's parameters.
+        let has_new_rate = changed_rates(order).next().is_some();
+        let changed_values: Vec<String> = order
+            .changed_parameters
+            .iter()
+            .filter_map(|name| Some(order.parameters.get(name)?.as_f64()?.to_string()))
+            .collect();
+        let fork = format!("fork:{}", changed_values.join(":"));
         let wandb = match order.first_epoch {
             FirstEpoch::Zero => "wandb-zero",
             FirstEpoch::One => "wandb-one",
@@ -50,6 +57,7 @@ impl ReportSources {
         };
         let observed: Vec<&str> = [
             ("events", reads_events),
+            (fork.as_str(), !changed_values.is_empty()),
             ("rate", has_new_rate),
             ("saves", super::hook::is_wanted(program)),
             (wandb, is_reporter && program.wandb),
