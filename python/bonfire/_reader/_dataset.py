@@ -97,6 +97,12 @@ class Dataset:
         return self._read([number])[0]
 
     def __getitems__(self, numbers: Sequence[int]) -> list[Any]:
+        skips_weights = self._rows.layout.quotas and not isinstance(numbers, Batch)
+        if skips_weights and self._is_shuffled_by_another():
+            raise ValueError(
+                f"another loader shuffles {self._pattern}, and ignores its weights: use "
+                "bonfire.DataLoader, or with transformers' Trainer bonfire.transformers.Callback"
+            )
         # PyTorch prefers this method, and would pass over the `__getitem__` of a subclass.
         if type(self).__getitem__ is Dataset.__getitem__:
             return self._read(numbers)
@@ -124,12 +130,7 @@ class Dataset:
         is_costly = self._is_streamed or isinstance(
             self._rows, (DecodedRows, CompressedRows)
         )
-        if self._rows.layout.quotas and rows >= _JUMPS_MIN:
-            bonfire._warn(
-                "reader-weights",
-                f"only bonfire.DataLoader follows the weights of {self._pattern}",
-            )
-        if is_costly and jumps >= max(_JUMPS_MIN, rows * 3 // 4):
+        if is_costly and self._is_shuffled_by_another():
             bonfire._warn(
                 "reader-order",
                 f"another loader or sampler chooses the rows of {self._pattern}, so each "
@@ -137,18 +138,26 @@ class Dataset:
                 "or with transformers' Trainer bonfire.transformers.Callback",
             )
 
+    def _is_shuffled_by_another(self) -> bool:
+        rows, jumps, _ = self._foreign
+        return jumps >= max(_JUMPS_MIN, rows * 3 // 4)
+
     def _compare_classes(self) -> None:
         """Labels shift if the validation set lacks a class."""
         labels = {name: label for label, name in enumerate(self.classes)}
         for other in _labelled:
+            common = labels.keys() & other.classes
+            # Datasets for different tasks share few names. A notebook opens a pattern again.
+            is_same_task = 2 * len(common) > min(len(labels), len(other.classes))
+            if not is_same_task or other._pattern == self._pattern:
+                continue
             for label, name in enumerate(other.classes):
                 if labels.get(name, label) != label:
-                    return bonfire._warn(
-                        "reader-classes",
+                    raise ValueError(
                         f"{name} has the label {label} in {other._pattern}, but "
-                        f"{labels[name]} in {self._pattern}: give both the same classes=",
+                        f"{labels[name]} in {self._pattern}: give both the same classes=, "
+                        "or each its own if they are for different tasks"
                     )
-        return None
 
 
 class _Part(NamedTuple):

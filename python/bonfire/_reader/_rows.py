@@ -125,10 +125,9 @@ class TarRows(Rows):
                     "plain tar files, as from tar --dereference --hard-dereference"
                 )
             if offsets[-1] >= files.sizes[file]:
-                bonfire._warn(
-                    "reader-cut-tar",
+                raise ValueError(
                     f"{files.path(file)} lacks the end of a tar file, so rows may be missing "
-                    f"after the first {len(offsets) - 1:,}: write or download it again",
+                    f"after the first {len(offsets) - 1:,}: write or download it again"
                 )
             before = len(self._offsets) - file
             self._offsets += offsets

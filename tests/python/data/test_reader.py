@@ -155,8 +155,8 @@ def test_files_are_sorted_by_path_and_labelled_by_folder(tmp_path, capsys):
     assert [tuple(row.values()) for row in train] == list(expected)
     assert bonfire.Dataset("v/*", local=tmp_path, classes=train.classes)[0]["label"] == 2
     assert capsys.readouterr().err == ""
-    bonfire.Dataset("v/*", local=tmp_path)
-    assert "c has the label 2 in " in capsys.readouterr().err
+    with pytest.raises(ValueError, match="c has the label 2 in "):
+        bonfire.Dataset("v/*", local=tmp_path)
     (tmp_path / paths[0]).write_text("shorter")
     with pytest.raises(OSError, match=r"1\.jpg has changed"):
         train[0]

@@ -108,14 +108,42 @@ def test_labels_of_subfolders_and_of_several_patterns(tmp_path):
     assert bonfire.Dataset("t/*").classes == ["2023", "2024", "dog"] and "reader-labels" in bonfire._warned
 
 
-def test_halves_of_samples_cut_tars_and_whole_shards_get_warnings(tmp_path):
+def test_a_validation_set_that_lacks_a_class_is_refused(tmp_path):
+    for folder, names in {"train": "ant bee cat", "valid": "ant cat", "other": "cat dog elk"}.items():
+        for name in names.split():
+            (tmp_path / folder / name).mkdir(parents=True)
+            (tmp_path / folder / name / "1").touch()
+    train = bonfire.Dataset("train/*")
+    with pytest.raises(ValueError, match=r"cat has the label 2 in train/\*, but 1 in valid/\*"):
+        bonfire.Dataset("valid/*")
+    assert [row["label"] for row in bonfire.Dataset("valid/*", classes=train.classes)] == [0, 2]
+    assert bonfire.Dataset("other/*").classes == ["cat", "dog", "elk"]
+
+
+def test_another_loader_may_read_weighted_rows_but_not_shuffle_them():
+    np.save("0.npy", np.arange(300))
+    data = bonfire.Dataset(["0.npy", "0.npy"], rows="npy", weights=[1, 9])
+    numbers = list(range(len(data)))
+    assert len([data.__getitems__([number]) for number in numbers]) == 600
+    data = bonfire.Dataset(["0.npy", "0.npy"], rows="npy", weights=[1, 9])
+    with pytest.raises(ValueError, match="ignores its weights"):
+        [data.__getitems__([number]) for number in random.Random(1).sample(numbers, 600)]
+
+
+def test_a_cut_tar_is_refused():
+    write_tar("cut.tar", [(f"{number}.jpg", b"1") for number in range(6)])
+    os.truncate("cut.tar", 5 * 2048)
+    with pytest.raises(ValueError, match="lacks the end of a tar file"):
+        bonfire.Dataset("cut.tar")
+
+
+def test_halves_of_samples_and_whole_shards_get_warnings(tmp_path):
     write_tar("good.tar", [("1.jpg", b"1"), ("2.png", b"2")])
     assert len(list(bonfire.Dataset("good.tar"))) == 2 and not bonfire._warned
     write_tar("bad.tar", [(f"{n}.{ending}", b"1") for ending in ["jpg", "cls"] for n in range(3)])
-    os.truncate("bad.tar", 5 * 2048)
     (tmp_path / "a.jsonl").write_text("1\n2")
-    assert [len(list(bonfire.Dataset(name))) for name in ["bad.tar", "a.jsonl"]] == [5, 1]
-    assert bonfire._warned == {"reader-cut-tar", "reader-unsorted-tar", "reader-whole-jsonl"}
+    assert [len(list(bonfire.Dataset(name))) for name in ["bad.tar", "a.jsonl"]] == [6, 1]
+    assert bonfire._warned == {"reader-unsorted-tar", "reader-whole-jsonl"}
 
 
 @pytest.mark.parametrize(
