@@ -59,7 +59,8 @@ impl DatasetFile {
     pub fn broken_rules(&self, file: &Path) -> Vec<BrokenRule> {
         let source = self.source(file);
         let mut broken: Vec<_> = name::broken_rule(&self.name).into_iter().collect();
-        let problems = source.remote.problems();
+        let mut problems = source.remote.problems();
+        problems.extend(source.remote.written_secrets());
         let is_cursor_allowed = problems.iter().all(|(path, _)| *path != "source.cursor");
         for (path, failure) in problems {
             let path = match path {

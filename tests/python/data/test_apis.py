@@ -50,6 +50,14 @@ def test_the_example_of_the_manual_behind_a_proxy(user):
     assert json.loads(shown)["rows"] == len(ROWS) and "k3y" not in shown
 
 
+def test_a_secret_in_a_header_is_not_stored(user):
+    with web_server(lambda _: ROWS) as api:
+        error = user.error({"url": api.url, "headers": {"X-Api-Key": "k3y"}})
+        assert "write $BONFIRE_SOURCE_TOKEN" in error and not api.requests
+        headers = {"Accept": "application/json", "Authorization": "Token $BONFIRE_SOURCE_KEY"}
+        assert user.rows({"url": api.url, "headers": headers}, BONFIRE_SOURCE_KEY="k3y") == len(ROWS)
+
+
 def test_pages_of_odata_on_another_host(user):
     def answer(request):
         start = int(request.query.get("$skip", 0))

@@ -21,7 +21,7 @@ use self::access::{Access, TOKEN};
 use super::pages::{self, Pages};
 use super::{Remote, cannot_write_rows};
 
-pub use self::access::{credentials, header_problem};
+pub use self::access::{credentials, header_problem, written_secret};
 
 /// Maximum number of attempts in a row that get no further.
 const ATTEMPTS_MAX: u32 = 6;
@@ -126,7 +126,7 @@ pub struct Server {
 impl Server {
     fn new(remote: &Remote, reporter: Reporter) -> Result<Server, Error> {
         let name = remote.display_name();
-        let access = Access::new(remote, &variable, reporter).map_err(|f| f.context(&name))?;
+        let access = Access::new(remote, &variable).map_err(|f| f.context(&name))?;
         Server::with(access, name, reporter)
     }
 
@@ -145,7 +145,7 @@ impl Server {
             ..Remote::default()
         };
         let token = |name: &str| token.clone().filter(|_| name == TOKEN);
-        Server::with(Access::new(&remote, &token, reporter)?, name, reporter)
+        Server::with(Access::new(&remote, &token)?, name, reporter)
     }
 
     fn with(access: Access, name: String, reporter: Reporter) -> Result<Server, Error> {

@@ -3,7 +3,7 @@
 use bonfire_client::Error;
 use bonfire_domain::model::password;
 
-use super::http::header_problem;
+use super::http::{header_problem, written_secret};
 use super::{Kind, Remote};
 
 impl Remote {
@@ -35,6 +35,15 @@ impl Remote {
             problems.extend(invalid.map(|failure| ("source.headers", failure)));
         }
         problems
+    }
+
+    /// The secrets that a new source would store. They are not among [`Remote::problems`], so that
+    /// a source which is already stored can be updated.
+    pub fn written_secrets(&self) -> Vec<(&'static str, Error)> {
+        self.headers
+            .iter()
+            .filter_map(|(name, text)| Some(("source.headers", written_secret(name, text)?)))
+            .collect()
     }
 
     /// The name for messages about settings. It has no table, since that may be the mistake.

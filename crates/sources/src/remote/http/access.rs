@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bonfire_client::{Error, Reporter};
+use bonfire_client::Error;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use percent_encoding::percent_decode_str;
 use url::Url;
@@ -29,19 +29,12 @@ impl Access {
     pub fn new(
         remote: &Remote,
         variable: &dyn Fn(&str) -> Option<String>,
-        reporter: Reporter,
     ) -> Result<Access, Error> {
         let mut headers = HeaderMap::new();
         for (name, written) in &remote.headers {
             let (key, text) = read_header(name, written, variable)?;
-            let is_literal = text == *written;
-            let is_named_secret = SECRET_WORDS.iter().any(|word| key.as_str().contains(word));
-            if is_literal && is_named_secret {
-                reporter.note(&format!(
-                    "the value of the header {name} is stored with the dataset; to keep it secret, write ${TOKEN} and set this variable"
-                ));
-            }
-            headers.insert(key, value(name, &text, is_named_secret || !is_literal)?);
+            let is_secret = is_named_secret(&key) || text != *written;
+            headers.insert(key, value(name, &text, is_secret)?);
         }
         let is_in_header = remote.headers.values().any(|text| text.contains(TOKEN));
         let (url, authorization) =
@@ -76,6 +69,21 @@ impl Access {
 pub fn header_problem(name: &str, written: &str) -> Option<Error> {
     let header = read_header(name, written, &|_| Some(String::new()));
     header.and_then(|(_, text)| value(name, &text, false)).err()
+}
+
+/// Why a header must not be stored with a dataset.
+pub fn written_secret(name: &str, written: &str) -> Option<Error> {
+    let (key, text) = read_header(name, written, &|_| Some(String::new())).ok()?;
+    (is_named_secret(&key) && text == written).then(|| {
+        let text = format!(
+            "the header {name} seems to contain a secret, which would be stored with the dataset"
+        );
+        Error::invalid(text).hint(format!("write ${TOKEN}, and set this variable"))
+    })
+}
+
+fn is_named_secret(name: &HeaderName) -> bool {
+    SECRET_WORDS.iter().any(|word| name.as_str().contains(word))
 }
 
 /// The name of a header, and its text with the values of variables.
@@ -162,11 +170,9 @@ mod tests {
                 .collect(),
             ..Remote::default()
         };
-        let access = Access::new(
-            &remote,
-            &|name| (name != "BONFIRE_SOURCE_UNSET").then(|| "k".to_owned()),
-            Reporter::default(),
-        )?;
+        let access = Access::new(&remote, &|name| {
+            (name != "BONFIRE_SOURCE_UNSET").then(|| "k".to_owned())
+        })?;
         Ok(["https://A.b:443/x", "https://a.b:444/x"].map(|url| {
             let headers = access.headers(&url.parse().unwrap());
             let lines = headers
