@@ -15,8 +15,8 @@ use super::backup::print_with_gaps;
 use crate::args::Global;
 use crate::connect::signals::Signals;
 use crate::output::errors::Outcome;
+use crate::output::note;
 use crate::output::progress::Transfer;
-use crate::output::{note, warn_always};
 
 pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outcome {
     let data = global.data_dir();
@@ -38,11 +38,6 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
             "check that this file is an undamaged one of bonfire coordinator backup, and that the disk has enough space",
         )
     })?;
-
-    if let Some((old, new)) = store_of(&data).zip(store) {
-        warn_if_nested(&old, new);
-        warn_if_nested(new, &old);
-    }
 
     let restored = finish(&data, store).await.inspect_err(|_| {
         let _ = fs::remove_dir_all(&data);
@@ -80,13 +75,15 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
 }
 
 /// Each fleet leaves the files of the other alone, but tools that delete a prefix do not.
-fn warn_if_nested(outer: &str, inner: &str) {
+fn check_not_nested(outer: &str, inner: &str) -> Result<(), Error> {
     let folder = format!("{}/", outer.trim_end_matches('/'));
-    if inner.trim_end_matches('/').starts_with(&folder) {
-        warn_always(&format!(
-            "{inner} is inside {outer}, so deleting that prefix deletes the files of both fleets; to avoid this, restore to a prefix beside the backup's"
-        ));
+    if !inner.trim_end_matches('/').starts_with(&folder) {
+        return Ok(());
     }
+    let text = format!(
+        "{inner} is inside {outer}, so deleting that prefix would delete the files of both fleets"
+    );
+    Err(Error::invalid(text).hint("restore to a prefix beside the backup's, or to another bucket"))
 }
 
 /// Marks the directory as unfinished, and empties it if an earlier restore was interrupted. Returns
@@ -125,6 +122,11 @@ fn unpack(file: File, data: &Path) -> io::Result<()> {
 
 /// Makes a fleet of the unpacked backup, and shows the progress.
 async fn finish(data: &Path, store: Option<&str>) -> Result<Restored, Error> {
+    if let Some((old, new)) = store_of(data).zip(store) {
+        check_not_nested(&old, new)?;
+        check_not_nested(new, &old)?;
+    }
+
     let mut shown: Option<(&str, Transfer)> = None;
     let progress = |what: &'static str, done, total| {
         shown.take_if(|(before, _)| *before != what);

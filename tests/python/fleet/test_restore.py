@@ -270,7 +270,8 @@ def test_drills_notice_a_lost_file_and_a_copy_of_the_bucket_gives_a_fleet(fleet)
     assert restore(fleet, "first", "--store", f"{fleet.store}-drill") == (0, [])
     for name, store in ("beside", f"{fleet.store}-2"), ("nested", f"{fleet.store}/drill"):
         done = offline(fleet, name, "coordinator", "restore", "fleet.backup", "--store", store)
-        assert done.returncode == 0 and (f"is inside {fleet.store}," in done.stderr) == (name == "nested")
+        is_nested = name == "nested"
+        assert (done.returncode, f"is inside {fleet.store}," in done.stderr) == (2 * is_nested, is_nested)
     fleet.s3.delete_object(**key(early))
     done = offline(fleet, fleet.data, "coordinator", "backup", "later.backup")
     assert (done.returncode, json.loads(done.stdout)["lacks"]) == (1, ["file 0/early"])
