@@ -89,11 +89,8 @@ impl ProgramSupervisor<'_> {
         }
 
         let _storing = self.trial.outbox.storing();
-        if let Some(text) = self
-            .running
-            .child
-            .container_root()
-            .and_then(warn_of_lost_files)
+        if let Some(root) = self.running.child.container_root()
+            && let Some(text) = warn_of_lost_files(root, &self.running.folder.home)
         {
             self.trial.outbox.warn("lost-files", &text);
         }

@@ -167,17 +167,24 @@ def test_a_first_checkpoint_that_is_saved_at_the_signal_counts(site):
     site.wait_for_log("weights")
 
 
-def test_files_that_are_deleted_with_the_container_are_named(site):
-    site.worker()
-    files = "a $SHARED/b ~/.cache/c /tmp/tmpx7_a /tmp/torchinductor_root/d /var/cache/e /usr/local/lib/f"
+def test_files_that_would_be_deleted_with_the_container_are_kept(site, engine):
+    def artifacts():
+        return sorted(one["name"] for one in site.trial().get("artifacts", []))
+
+    other = site.folder / "other"
+    other.mkdir()
+    site.worker(BONFIRE_CONTAINER_OPTIONS=f"--volume={other}:/elsewhere")
+    files = "a $SHARED/b /elsewhere ~/.cache/c /tmp/tmpx7_a /tmp/torchinductor_root/d /var/cache/e /usr/local/lib/f"
     output, _ = site.run(f"for f in {files}; do mkdir -p $f; echo 1 >$f/new; done")
-    assert "completed" in output and "deleted with" not in output
-    output, _ = site.run("mkdir /app; echo 1 >/app/model.pt; echo 1 >~/best.pt")
-    assert "such as /app/model.pt." in " ".join(output.split())
-    assert [one["name"] for one in site.trial()["artifacts"]] == ["home/best.pt"]
-    for folder in ["/tmp", "/tmp/results", "/var/output", "/usr/src/app"]:
-        output, _ = site.run(f"mkdir -p {folder}; echo 1 >{folder}/model.pt")
-        assert f"such as {folder}/model.pt." in " ".join(output.split())
+    assert "completed" in output and artifacts() == ["a/new"]
+
+    boxed = engine.load(*image_with_tools("two", Volumes={"/volume": {}}))
+    folders = ["/app", "/tmp", "/tmp/results", "/usr/src/app", "/var/output", "/volume"]
+    script = f"echo 1 >~/best.pt; for f in {' '.join(folders)}; do mkdir -p $f; echo $f >$f/model.pt; done; exit 1"
+    site.run(script, image=boxed)
+    assert artifacts() == ["home/best.pt", *(f"home/container{folder}/model.pt" for folder in folders)]
+    site.fleet.run("trial", "artifact", "get", "last", "home/container/app/model.pt", str(site.folder / "got"))
+    assert (site.folder / "got").read_text() == "/app\n"
 
 
 def test_a_mount_that_hides_files_of_the_image_is_named(site, engine):

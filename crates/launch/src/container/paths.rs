@@ -86,7 +86,7 @@ pub fn warn_of_unmounted(
     let lost: Vec<String> = lost.into_iter().take(NAMED_MAX).collect();
     (!lost.is_empty()).then(|| {
         format!(
-            "not mounted in the container: {}. The program finds there only what the image has, and what it writes there is lost. \
+            "not mounted in the container: {}. The program finds there only what the image has, and what it writes there does not reach that path of the machine. \
              To mount a folder, create it and name it in env; it must not be below /opt, /run or /var",
             lost.join(", ")
         )

@@ -1,8 +1,8 @@
-//! Finds files that a program has written to locations that are deleted with the container.
+//! Keeps the files that a program has written to locations that are deleted with the container.
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -26,34 +26,61 @@ const SCRATCH_PREFIXES: [&str; 9] = [
     "wandb-",
 ];
 const SKIPPED_NAMES: [&str; 2] = ["site-packages", "__pycache__"];
-/// An image may have millions of files, so the scan stops after this many entries. Changed folders
-/// come first, then the topmost folders.
-const ENTRIES_MAX: usize = 5_000;
-const FILES_IN_WARNING_MAX: usize = 3;
+/// The folder for the copies, in the home folder of the trial. All files there are outputs.
+const COPIES: &str = "container";
 
-/// Returns the text of a warning if the program has written files that are deleted with the
-/// container.
+/// Copies the files that the program has written into its container, so that they become outputs.
+/// Returns the text of a warning if that fails.
 ///
-/// - `root`: the root folder of a container that still runs.
+/// - `root`: the root folder of a container that still runs, below `/proc/PID`.
 /// - `since`: when the container was started.
-pub fn warn_of_lost_files((root, since): (PathBuf, SystemTime)) -> Option<String> {
-    let id = |path: PathBuf| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-    let is_mounted = |path: &Path| id(root.join(path)) == id(Path::new("/").join(path));
-    let names = new_files(&root, since, |path| {
-        is_system_or_scratch(path) || is_mounted(path)
-    });
-    let names: Vec<String> = names
-        .iter()
-        .take(FILES_IN_WARNING_MAX)
-        .map(|name| format!("/{}", name.display()))
-        .collect();
-    (!names.is_empty()).then(|| {
-        format!(
-            "the program has written files that are deleted with its container, such as {}. To keep them, write them to the working \
-             directory, or to a folder that is named in env",
-            names.join(", ")
-        )
-    })
+pub fn warn_of_lost_files((root, since): (PathBuf, SystemTime), home: &Path) -> Option<String> {
+    let error = copy_new_files(&root, since, &home.join(COPIES)).err()?;
+    Some(format!(
+        "cannot keep the files that the program has written into its container: {error}"
+    ))
+}
+
+/// Copies as many files as possible, and returns the first error.
+fn copy_new_files(root: &Path, since: SystemTime, to: &Path) -> io::Result<()> {
+    let mounts = match fs::read_to_string(root.with_file_name("mountinfo")) {
+        Ok(mountinfo) => lasting_mounts(&mountinfo),
+        // The container has ended in the meantime.
+        Err(_) if !root.exists() => return Ok(()),
+        Err(error) => return Err(error),
+    };
+    let is_skipped = |path: &Path| is_system_or_scratch(path) || mounts.contains(path);
+
+    let mut result = Ok(());
+    for name in new_files(root, since, is_skipped) {
+        let copy = to.join(&name);
+        let copied = fs::create_dir_all(copy.parent().unwrap_or(to))
+            .and_then(|()| fs::copy(root.join(&name), &copy))
+            .map_err(|error| io::Error::other(format!("/{}: {error}", name.display())));
+        result = result.and(copied.map(drop));
+    }
+    result
+}
+
+/// The mount points, relative to the root, whose files outlast the container. The volumes that an
+/// image declares have random names, and are deleted with the container.
+fn lasting_mounts(mountinfo: &str) -> BTreeSet<PathBuf> {
+    let is_random = |name: &str| name.len() == 64 && name.bytes().all(|c| c.is_ascii_hexdigit());
+    let lasting = |line: &str| {
+        let mut fields = line.split(' ').skip(3);
+        let source = fields.next()?;
+        let mount_point = fields.next()?.strip_prefix('/')?.replace(r"\040", " ");
+        let volume = source.strip_suffix("/_data");
+        if volume
+            .and_then(|path| path.rsplit('/').next())
+            .is_some_and(is_random)
+        {
+            None
+        } else {
+            Some(PathBuf::from(mount_point))
+        }
+    };
+    mountinfo.lines().filter_map(lasting).collect()
 }
 
 /// Whether a path, relative to the root, belongs to the system or is a library's scratch file.
@@ -74,33 +101,22 @@ fn is_system_or_scratch(path: &Path) -> bool {
 
 /// The paths below `folder` of the files that were written after `since`. Links are not followed.
 fn new_files(folder: &Path, since: SystemTime, is_skipped: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
-    let mut pending_folders = VecDeque::from([PathBuf::new()]);
+    let mut pending_folders = vec![PathBuf::new()];
     let mut found = Vec::new();
-    let mut entries_left = ENTRIES_MAX;
-    while let Some(parent) = pending_folders.pop_front().filter(|_| entries_left > 0) {
+    while let Some(parent) = pending_folders.pop() {
         let entries = fs::read_dir(folder.join(&parent)).into_iter().flatten();
-        for entry in entries.flatten().take(entries_left) {
-            entries_left -= 1;
+        for entry in entries.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
+            let path = parent.join(entry.file_name());
+            if name.starts_with('.') || SKIPPED_NAMES.contains(&&*name) || is_skipped(&path) {
+                continue;
+            }
+
             let Ok(file) = entry.metadata() else { continue };
-            let is_changed = file.modified().is_ok_and(|time| time > since);
-            let is_new = file.is_file() && is_changed;
-            let path = parent.join(&name);
-            if !(is_new || file.is_dir())
-                || name.starts_with('.')
-                || SKIPPED_NAMES.contains(&&*name)
-            {
-                continue;
-            }
-            if is_skipped(&path) {
-                continue;
-            }
-            if is_new {
+            if file.is_dir() {
+                pending_folders.push(path);
+            } else if file.is_file() && file.modified().is_ok_and(|time| time > since) {
                 found.push(path);
-            } else if is_changed {
-                pending_folders.push_front(path);
-            } else {
-                pending_folders.push_back(path);
             }
         }
     }
