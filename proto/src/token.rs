@@ -1,5 +1,5 @@
-//! The fleet's token: 256 random bits, sent with each request. The token has no `Display`, and
-//! `Debug` hides the secret.
+//! The fleet's token: 224 random bits and a checksum, sent with each request. The token has no
+//! `Display`, and `Debug` hides the secret.
 
 use std::fmt;
 use std::path::Path;
@@ -49,10 +49,10 @@ impl Token {
         })
     }
 
-    /// Creates a token from 256 random bits.
+    /// Creates a token from random bits.
     pub fn from_bits(bits: [u8; 32]) -> Token {
         Token {
-            secret: bonfire_domain::hex(&bits),
+            secret: bonfire_domain::model::secrets::token::from_bits(bits),
             authority: None,
         }
     }

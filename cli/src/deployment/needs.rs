@@ -3,10 +3,13 @@
 //! Servers get only the secrets in the stored file of their deployment, which only users can
 //! change. A program that registers a version cannot ask for more.
 
+use std::collections::BTreeMap;
+
 use bonfire_client::Error;
 use bonfire_client::api::Api;
 use bonfire_client::dataset::feature;
 use bonfire_domain::description::ModelDescription;
+use bonfire_domain::model::secrets::secrets_in;
 use bonfire_domain::spec::{DeploymentSpec, Spec};
 use bonfire_proto::bodies::{DeploymentDocument, Retrain};
 use bonfire_serving::model::{TrainedModel, find_description};
@@ -46,11 +49,25 @@ fn add_names<'a>(
     true
 }
 
+/// All readers of the fleet see a deployment, with the values of its variables.
+fn refuse_secrets(variables: &BTreeMap<String, String>, key: &str) -> Result<(), Error> {
+    for (name, value) in variables {
+        if !secrets_in(name, value).is_empty() {
+            let text =
+                format!("{key}: {name} has a secret, which all readers of the fleet would see");
+            return Err(Error::invalid(text).hint(format!(
+                "write secrets: [{name}] instead, and set it in the environment of the workers"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// The file of a deployment with the secrets of its version, of one that is being rolled out, and
 /// of those that retraining will make.
 ///
 /// # Errors
-/// The version cannot be served.
+/// The version cannot be served, or the file has the value of a secret.
 pub(super) async fn complete(
     api: &Api,
     file: &DeploymentSpec,
@@ -59,10 +76,12 @@ pub(super) async fn complete(
 ) -> Result<DeploymentSpec, Error> {
     trained.check_servable()?;
     trained.check_views(api).await?;
+    refuse_secrets(&file.env, "env")?;
     let mut spec = file.clone();
     add_secrets(&mut spec, &trained.description);
     let next = retrain.and_then(|retrain| Spec::from_canonical(retrain.spec.as_ref()?).ok());
     if let Some(program) = next.and_then(|next| next.program) {
+        refuse_secrets(&program.env, "env of monitor.on_drift.run")?;
         add_names(&mut spec, program.secrets.iter(), "monitor.on_drift.run");
     }
     if let Some(rollout) = in_use::open_rollout(api, &trained.name).await?

@@ -8,6 +8,7 @@ use bonfire_client::sweep::{files, own, program};
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::messages::command::SweepAction;
+use bonfire_domain::model::secrets::shown_value;
 use bonfire_domain::spec::{Program, Spec};
 use bonfire_domain::view::SweepStatus;
 use ignore::WalkBuilder;
@@ -212,6 +213,14 @@ fn other_search(old: &Spec, new: &Spec) -> Option<&'static str> {
     }
 }
 
+/// The fleet does not show secrets, so only the rest can be compared.
+fn shown_env(program: &Program) -> Vec<(&String, String)> {
+    let variables = program.env.iter();
+    variables
+        .map(|(name, value)| (name, shown_value(name, value)))
+        .collect()
+}
+
 /// The keys that differ.
 fn changes(old: &Program, new: &Program) -> Vec<&'static str> {
     let keys = [
@@ -232,7 +241,7 @@ fn changes(old: &Program, new: &Program) -> Vec<&'static str> {
         ("setup", old.setup != new.setup),
         ("workdir", old.workdir != new.workdir),
         ("data.stream", old.streams != new.streams),
-        ("env", old.env != new.env),
+        ("env", shown_env(old) != shown_env(new)),
         ("secrets", old.secrets != new.secrets),
         ("keep", old.keep != new.keep),
         (

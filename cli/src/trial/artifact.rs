@@ -12,6 +12,7 @@ use bonfire_domain::model::outputs::{Links, follow_links, link_target};
 use bonfire_domain::view::{ArtifactDocument, SweepDocument, TrialDocument, TrialStatus};
 use bonfire_proto::wire::AddArtifact;
 use bonfire_store::AtomicFile;
+use bonfire_store::credentials::{Filter, Verdict};
 use serde_json::json;
 
 use crate::args::{AddFile, ArtifactCommand, GetFile, Global};
@@ -41,6 +42,11 @@ async fn add(global: &Global, args: &AddFile) -> Outcome {
     let blob = digest_of(&args.file)?;
     let link = Link::open(global, IfMissing::Fail).await?;
     own::check(&link.fleet, &args.trial).await?;
+
+    let filter = Filter::default().with_token(link.fleet.token().expose());
+    if let Ok(Verdict::Refuse(why)) = filter.judge_file(&args.file, blob.bytes, true) {
+        return Err(Error::invalid(format!("{} {why}", args.file.display())));
+    }
 
     // Checked first, so that nothing is uploaded for a trial that does not exist.
     let trial = documents::trial(&link.fleet, &args.trial).await?.row.trial;

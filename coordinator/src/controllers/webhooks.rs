@@ -246,8 +246,7 @@ fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
 fn hide_secrets(body: &mut Value) {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let is_file = |value: &str| std::path::Path::new(value).exists();
-    let secrets = Secrets::of(&variables.collect(), is_file);
+    let secrets = Secrets::of(&variables.collect());
 
     for field in ["text", "reason", "error"] {
         if let Some(Value::String(text)) = body.get_mut(field) {

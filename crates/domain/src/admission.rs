@@ -226,9 +226,6 @@ pub fn completed(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
 pub fn warnings_from_spec_alone(spec: &Spec) -> Vec<String> {
     let mut messages: Vec<_> = warnings(spec).iter().map(ToString::to_string).collect();
     messages.extend(argument_warnings(spec).iter().map(ToString::to_string));
-    if let Some(program) = &spec.program {
-        messages.extend(crate::model::secrets::secret_warnings(program, |_| false));
-    }
     messages
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::model::secrets::{Secrets, hide_values, secret_values};
+use bonfire_domain::model::secrets::{Secrets, hide_marked, secret_values};
 use bonfire_domain::spec::Program;
 
 use crate::variables::{Variables, worker_variables};
@@ -28,21 +28,20 @@ fn secret_lines(names: &[String], worker: &BTreeMap<String, String>) -> Vec<Stri
 
 /// The secrets in the environment of this process.
 pub fn own_secrets() -> Secrets {
-    Secrets::of(&worker_variables(), is_file)
+    Secrets::of(&worker_variables())
 }
 
-/// Hides the values of a program's variables with names such as `HF_TOKEN`, from any source.
-/// This is for the program's error, which goes to logs, documents and webhooks. It is not for all
-/// output, since a guess by the name could destroy a line with metrics.
-pub fn hide_variables(error: &mut String, program: &Program) {
-    // If a variable is missing, the program has not run.
-    if let Ok(variables) = Variables::new(program, &worker_variables(), 1) {
-        hide_values(error, &secret_values(&variables.0, is_file));
+/// All texts that a program must not show: its `secrets`, and the secrets that bonfire recognises
+/// among its other variables. Longer ones come first, because they may contain others.
+pub fn secrets_of_program(program: &Program) -> Vec<String> {
+    let worker = worker_variables();
+    let mut secrets = secret_lines(&program.secrets, &worker);
+    // If a variable is missing, the program does not run.
+    if let Ok(variables) = Variables::new(program, &worker, 1) {
+        secrets.extend(secret_values(&variables.0));
     }
-}
-
-fn is_file(value: &str) -> bool {
-    std::path::Path::new(value).exists()
+    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    secrets
 }
 
 pub fn has_secret(text: &str, secrets: &[String]) -> bool {
@@ -50,7 +49,7 @@ pub fn has_secret(text: &str, secrets: &[String]) -> bool {
     secrets.any(|secret| secret.len() >= SECRET_BYTES_MIN && text.contains(secret.as_str()))
 }
 
-/// Replaces secrets in a text.
+/// Replaces these secrets in a text, and those that show by their form.
 pub fn redact(line: &str, secrets: &[String]) -> String {
     let mut text = line.to_owned();
     for secret in secrets.iter().filter(|s| s.len() >= SECRET_BYTES_MIN) {
@@ -58,6 +57,7 @@ pub fn redact(line: &str, secrets: &[String]) -> String {
             text = text.replace(secret.as_str(), REDACTED);
         }
     }
+    hide_marked(&mut text);
     text
 }
 

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{Program, Spec};
-use bonfire_launch::secrets::hide_variables;
+use bonfire_launch::secrets::{redact, secrets_of_program};
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::machine::process::tree::kill_descendants;
 use bonfire_runtime::protocol::ends::before_uploads;
@@ -72,7 +72,7 @@ impl ProgramRunner {
             end => end,
         };
         if let AttemptEnd::Failed { detail, .. } = &mut end {
-            hide_variables(detail, program);
+            *detail = redact(detail, &secrets_of_program(program));
         }
 
         kill_descendants();

@@ -22,7 +22,7 @@ use bonfire_domain::model::arguments::command_of;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{PrintedMetrics, Program, Spec, Torchrun};
 use bonfire_launch::python::PROJECT_VARIABLE;
-use bonfire_launch::secrets::secrets_of;
+use bonfire_launch::secrets::secrets_of_program;
 use bonfire_launch::variables::METRICS;
 use bonfire_launch::variables::Variables;
 use bonfire_launch::variables::worker_variables;
@@ -234,7 +234,7 @@ impl<'a> ProgramLaunch<'a> {
             variables.exclude_from_proxy();
         }
 
-        let mut secrets = secrets_of(&program.secrets);
+        let mut secrets = secrets_of_program(program);
         // This address contains a secret, and MLflow's client prints it.
         let uri = local
             .mlflow_variables

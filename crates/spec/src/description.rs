@@ -89,9 +89,9 @@ pub struct ModelDescription {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProgramNeeds {
-    /// The values that `env` took from the shell that submitted the sweep.
+    /// The values that `env` took from the shell that submitted the sweep, without secrets.
     pub shell_env: BTreeMap<String, String>,
-    /// Only their names.
+    /// The names in `secrets`, and those of the secrets that `env` took from the shell.
     pub secrets: Vec<String>,
     /// `image` in the spec, and the digest that it had.
     pub image: Option<String>,
@@ -156,9 +156,12 @@ impl ModelDescription {
         Vec::deserialize(&self.spec["data"]["join"]).unwrap_or_default()
     }
 
-    /// `secrets` in the spec.
+    /// The names of the secrets that the training had.
     pub fn secrets(&self) -> Vec<String> {
-        Vec::deserialize(&self.spec["secrets"]).unwrap_or_default()
+        match &self.program {
+            Some(needs) => needs.secrets.clone(),
+            None => Vec::deserialize(&self.spec["secrets"]).unwrap_or_default(),
+        }
     }
 
     /// `model.kind` in the spec.

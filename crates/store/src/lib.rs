@@ -7,6 +7,7 @@
 mod atomic_file;
 pub mod blobs;
 pub mod checkout;
+pub mod credentials;
 mod error;
 pub mod journal;
 pub mod listing;

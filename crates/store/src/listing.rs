@@ -7,10 +7,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::admission::paths::words;
-use bonfire_domain::model::outputs::is_credentials;
 use bonfire_domain::model::step_files::{Listing, Stamp};
 use bonfire_domain::spec::Program;
 use ignore::WalkBuilder;
+
+use crate::credentials::{is_credentials, is_data_directory};
 
 /// Larger files are compared by size and time.
 const HASHED_FILE_BYTES_MAX: u64 = 16 << 20;
@@ -162,13 +163,11 @@ pub fn stamp(path: &Path, may_hash: bool) -> Option<Stamp> {
 
 /// Repositories, caches, credentials, virtual environments and bonfire's own data.
 fn is_left_out(path: &Path) -> bool {
-    let is_data =
-        || fs::read(path.join("format")).is_ok_and(|text| text.starts_with(b"bonfire-data "));
     let is_environment = || path.join("pyvenv.cfg").exists() || path.join("conda-meta").is_dir();
     path.ends_with(".git")
         || path.ends_with("__pycache__")
         || is_credentials(path)
-        || (path.is_dir() && (is_data() || is_environment()))
+        || (path.is_dir() && (is_data_directory(path) || is_environment()))
 }
 
 #[cfg(test)]

@@ -193,7 +193,7 @@ def missing_files(
     for folder in sorted(layout.folders):
         if "load_dotenv" in names and (folder / ".env").exists():
             name = os.path.relpath(folder / ".env")
-            yield f'{name} is never sent; pass its variables with spec={{"secrets": [...]}}'
+            yield f'{name} is not sent; pass its variables with spec={{"secrets": [...]}}'
 
 
 def missing_folders(

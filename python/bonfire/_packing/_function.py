@@ -16,7 +16,7 @@ from typing import Any
 from .._client._inputs import Inputs
 from .._client._space import Choices
 from .._runner import _payload
-from . import _pickling, _stored
+from . import _pickling, _secrets, _stored
 from ._fingerprint import Fingerprint
 from ._layout import Layout
 from ._needs import ADVICE, PYTHON, CannotSend, Needs
@@ -83,6 +83,7 @@ def pack(
     is_local = local is not None and not (local[0] / "address").exists()
     is_same_python = is_local and not {"setup", "image", "env"} & content.keys()
     counting, settings = _count_returned(needs, metrics, content)
+    settings |= _secrets.settings(needs.secrets, content)
     plan |= needs.plan(is_same_python)
     plan |= {"metrics": metrics, "nested": nested or {}, **counting}
     # A container has its own files, also under the same paths.

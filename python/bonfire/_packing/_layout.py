@@ -6,6 +6,7 @@ import hashlib
 import os
 import re
 import shutil
+import subprocess
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -125,6 +126,8 @@ class Layout:
         for relative, path in names.items():
             (folder / relative).parent.mkdir(parents=True, exist_ok=True)
             (folder / relative).symlink_to(path)
+        if any(self.folder.is_relative_to(entry) for entry in self.entries):
+            _pass_on_ignored(self.folder, folder)
         plan = {
             "folder": str(self.folder),
             "outside": outside,
@@ -170,6 +173,22 @@ def is_sent(path: Path) -> bool:
     is_environment = (path / "pyvenv.cfg").exists() or (path / "conda-meta").exists()
     is_loop = path.parent.resolve().is_relative_to(path.resolve())
     return not (is_results or is_environment or is_loop)
+
+
+def _pass_on_ignored(project: Path, links: Path) -> None:
+    """Lets git's rules for a project hold for its folder of links, which is in no repository."""
+    command = (
+        "git ls-files -z --cached --others --ignored --exclude-standard --directory"
+    )
+    with suppress(OSError):  # there is no git
+        done = subprocess.run(
+            command.split(), cwd=project, capture_output=True, check=False
+        )
+        names = (name for name in done.stdout.split(b"\0") if name.strip(b"./"))
+        escaped = (re.sub(rb"[][*?{} \\]", rb"\\\g<0>", name) for name in names)
+        top = b"/" + os.fsencode(links.name) + b"/"
+        lines = (top + name + b"\n" for name in escaped)
+        (links.parent / ".gitignore").write_bytes(b"".join(lines))
 
 
 def _digest(files: list[Path], top: Path) -> bytes:

@@ -20,7 +20,7 @@ from typing import Any
 from .._client._inputs import Inputs
 from .._client._space import Choices
 from .._runner import _payload
-from . import _differences, _pickling, _state
+from . import _differences, _pickling, _secrets, _state
 from ._fingerprint import IN_CODE, Fingerprint
 from ._layout import Layout
 from ._modules import Modules, OwnVariables, first_imports, imports, own_path
@@ -257,6 +257,11 @@ class Needs:
                 lines[number] = linecache.getline(code.co_filename, number) or "\n"
         return found
 
+    @functools.cached_property
+    def secrets(self) -> dict[str, str]:
+        """The secret environment variables whose values the function has in its own variables."""
+        return _secrets.used_in(self.fingerprint.texts)
+
     def dump(self, path: Path, is_local: bool) -> list[memoryview]:
         """Writes the pickle, and returns its large arrays."""
         definitions = self.fingerprint.definitions
@@ -275,6 +280,10 @@ class Needs:
         def refer(value: Any) -> tuple[str, str] | None:
             if id(value) in places:
                 return "place", json.dumps(places[id(value)])
+            if type(value) is str and (
+                secret := _secrets.reference(value, self.secrets)
+            ):
+                return secret
             is_path = has_paths and (type(value) is str or isinstance(value, PurePath))
             if not is_path or not _is_near(str(value), anchors):
                 return None
@@ -289,11 +298,10 @@ class Needs:
 
         rules = Rules(self.state.imported, self.state.by_value)
         rules.views = _pickling.views_among(self.fingerprint.arrays)
+        refers = places or has_paths or self.secrets
         try:
             with path.open("wb") as file:
-                return _pickling.dump(
-                    payload, file, rules, refer if places or has_paths else None
-                )
+                return _pickling.dump(payload, file, rules, refer if refers else None)
         except OSError:
             raise
         except Exception as error:  # noqa: BLE001, libraries raise all kinds

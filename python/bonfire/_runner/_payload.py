@@ -154,6 +154,10 @@ def load(plan: dict[str, Any], sent: Path, root: Path) -> tuple[Any, dict[str, A
         def persistent_load(self, reference: Any) -> Any:
             if reference[0] == "place":
                 return find(json.loads(reference[1]))
+            if reference[0] == "secret":
+                parts = json.loads(reference[1])
+                parts[1::2] = [os.environ[name] for name in parts[1::2]]
+                return "".join(parts)
             path, witness = json.loads(reference[1])
             found = path if witness and os.path.exists(witness) else at(root, path)
             return Path(found) if reference[0] == "path" else str(found)

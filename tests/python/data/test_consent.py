@@ -238,14 +238,3 @@ def test_sources_from_before_the_upgrade(ann, tmp_path):
         record.write_text("c63fb6a4d1fdf3ecbdfcbbaf9f59f0329db1d7855de45ba8c5da385dfca2a791")
         bob.update("program")
         assert not (ann.home / "old").exists()
-
-
-def test_a_variable_that_looks_like_a_secret_gets_a_warning(server, tmp_path):
-    variables = {"HF_TOKEN": "hush", "DB": "postgres://ann:hush@db/shop", "MAX_TOKENS": "5"}
-    ann = User(server, tmp_path / "ann", **variables)
-    spec = {"kind": "sweep", "version": 1, "name": "env", "command": ["true"], "env": [*variables, "API_KEY=k7"]}
-    (ann.home / "s.yaml").write_text(json.dumps(spec))
-    for verb in ["validate", "run"]:
-        said = ann.run(verb, "s.yaml")
-        assert re.findall(r"looks like a secret.*secrets: \[(\w+)\]", said) == ["HF_TOKEN", "DB", "API_KEY"]
-        assert "hush" not in said

@@ -93,13 +93,14 @@ def test_a_program_is_submitted_with_curl_and_tar(running, tmp_path):
     assert (sweep["state"], sweep["best"]["parameters"], sweep["best"]["value"]) == ("completed", {"x": 2}, 0)
 
 
-def test_a_secret_in_env_gets_the_same_warning_from_each_client(running, tmp_path):
-    write_project(tmp_path, PROGRAM + "env: { HF_TOKEN: abc, DATA_DIR: /data }\n")
+def test_each_client_refuses_a_secret_in_env_with_the_same_words(running, tmp_path):
+    write_project(tmp_path, PROGRAM + "env: { HF_TOKEN: hush, DATA_DIR: /data }\n")
     status, answer = shell(running, tmp_path, WITH_FILES)
-    [warning] = answer["warnings"]
-    assert status == 201 and "HF_TOKEN looks like a secret" in warning
+    [problem] = answer["problems"]
+    assert status == 400 and "secrets: [HF_TOKEN]" in problem["message"]
     submitted = attempt(running, "sweep", "submit", str(tmp_path / "sweep.yaml"))
-    assert submitted.returncode == 0 and submitted.stderr.count(warning) == 1, submitted.stderr
+    assert submitted.returncode == 2 and submitted.stderr.count(problem["message"]) == 1, submitted.stderr
+    assert "hush" not in submitted.stderr + json.dumps(answer)
 
 
 def test_the_files_of_a_program_go_to_the_store_of_a_fleet(tmp_path):
@@ -129,7 +130,9 @@ def test_an_archive_gives_the_files_that_the_command_would_upload(running, tmp_p
     for tar in ["tar c .", "tar cz project", "tar c --format=pax project"]:
         command = f'{tar} | {CURL} -X POST -T - "$FLEET/v1/sweeps?spec=project/sweep.yaml"'
         status, answer = shell(running, tmp_path, command)
-        assert (status, answer["notes"]) == (201, ["these files are not stored: .env, .git, results, venv"]), answer
+        unwanted, credentials = answer["notes"]
+        assert (status, unwanted) == (201, "these files are not stored: .git, results, venv"), answer
+        assert credentials.endswith("credentials in them: .env")
         archives.add(get(running, f"sweeps/{answer['sweep']}/spec")["program"]["archive"]["digest"])
     done = subprocess.run([BONFIRE, "sweep", "submit", "project/sweep.yaml", "--data", "alone"], cwd=tmp_path)
     assert done.returncode == 0

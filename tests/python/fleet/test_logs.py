@@ -97,8 +97,8 @@ def test_the_default_logs_tell_the_story_of_a_trial(fleet):
 def test_the_trace_of_a_fleet_has_no_secret(tmp_path):
     # Secrets are planted as PLANTED, or are read below. A program quotes some in its error.
     script = (
-        'echo "Error: $DB_LOGIN $HF_TOKEN $OWN_KEY postgres://ann:PLANTED@db/shop'
-        ' https://bucket.invalid/a?X-Amz-Signature=PLANTED is wrong" >&2; exit 1'
+        'p=PLANTED; echo "Error: $DB_LOGIN $HF_TOKEN $OWN_KEY postgres://ann:$p@db/shop'
+        ' https://bucket.invalid/a?X-Amz-Signature=$p is wrong" >&2; exit 1'
     )
     with moto() as port:
         fleet = StoreFleet(tmp_path, port)
@@ -120,7 +120,8 @@ def test_the_trace_of_a_fleet_has_no_secret(tmp_path):
             assert signed
 
             hook = {"url": f"http://127.0.0.1:{fleet.proxy.server_port}/hook/PLANTED", "secret": "HOOK_KEY"}
-            secrets = {"secrets": ["DB_LOGIN", "OWN_KEY"], "env": {"HF_TOKEN": "PLANTED-env"}, "notify": hook}
+            secrets = {"secrets": ["DB_LOGIN", "OWN_KEY"], "env": ["HF_TOKEN"], "notify": hook}
+            fleet.environment = {**fleet.environment, "HF_TOKEN": "PLANTED-env"}
             spec = write_spec(fleet, "leaks", command=["sh", "-c", script], retry={"attempts": 1}, **secrets)
             assert fleet.attempt("run", spec).returncode == 1
             fleet.request("GET", f"/v1/sweeps?token={named}", headers={"cookie": "session=PLANTED"})
@@ -169,7 +170,7 @@ def test_secrets_of_shells_and_workers_reach_no_log_and_no_webhook(fleet, webhoo
     check = 'echo "$OWN_KEY is refused"; exit 1'
     start_worker(fleet, "broken", "--check", check, environment=QUIET | {"OWN_KEY": "PLANTED-" * 100})
 
-    script = 'echo "Error: $HF_TOKEN $DB_PW postgres://a:PLANTED@db/x https://s3/a?sig=PLANTED is wrong" >&2; exit 1'
+    script = 'p=PLANTED; echo "Error: $HF_TOKEN $DB_PW postgres://a:$p@db/x https://s3/a?sig=$p is wrong" >&2; exit 1'
     spec = write_spec(fleet, "leaks", command=["sh", "-c", script], env=["DB_PW"], notify={"url": url})
     fleet.environment = QUIET | {"HF_TOKEN": "PLANTED-shell", "DB_PW": "PLANTED-env"}
     fleet.run("sweep", "submit", spec, "--here")

@@ -46,12 +46,12 @@ def lines(*arguments, code=0, **options):
 
 def test_a_run_from_standard_input_says_everything_as_json():
     Path("train.sh").write_text("""echo 'at postgres://ann:TOP@db/shop'; echo '{"loss": 3}' >> $BONFIRE_METRICS""")
-    spec = HEAD + "command: [sh, train.sh]\nenv: { HF_TOKEN: abc }"
+    spec = HEAD + "command: [sh, train.sh]\nresources: { gpu_numbers: true }"
     run = lines("run", "-", stdin=spec, BONFIRE_LOG="bonfire=info")
     (submitted,), (warning,), (result,) = run["submitted"], run["warning"], run["result"]
     name = submitted["sweep"]
     assert list(run).index("submitted") < list(run).index("progress")
-    assert warning["text"].startswith("env: HF_TOKEN looks like a secret")
+    assert "resources.gpu_numbers: only has an effect" in warning["text"]
     assert {"kind": "trial_log", "trial": f"{name}/0", "text": "at postgres://ann:***@db/shop"} in run["trial_log"]
     assert any(log["level"] == "info" and name in log["text"] for log in run["log"])
     last = run["progress"][-1]
@@ -111,27 +111,27 @@ def test_a_paused_sweep_from_standard_input_is_resumed_by_its_name():
 
 def test_tune_shows_each_warning_once_and_no_advice_about_commands(bonfire, capsys):
     def tune(trials, **options):
-        spec, goal = {"env": ["HF_TOKEN=abc"]}, {"valid.accuracy": "minimize"}
+        spec, goal = {"resources.gpu_numbers": True}, {"valid.accuracy": "minimize"}
         sweep = bonfire.tune(
             lambda x: x, {"x": bonfire.Range(0.0, 1.0)}, goal=goal, trials=trials, spec=spec, **options
         )
         return sweep.name, capsys.readouterr().err
 
     name, printed = tune(2, quiet=True)
-    goal, secret = printed.splitlines()
+    goal, numbers = printed.splitlines()
     assert goal.startswith("warning: search.objective.goal: ")
-    assert secret.startswith("warning: env: HF_TOKEN looks like a secret")
+    assert numbers.startswith("warning: resources.gpu_numbers: only has an effect")
     # Lower limits cannot continue the sweep.
     other, printed = tune(1)
-    assert other != name and printed.count(secret) == 1 and f"{other} is submitted" in printed
+    assert other != name and printed.count(numbers) == 1 and f"{other} is submitted" in printed
     assert "--resume" not in printed and printed.endswith(", completed\n")
 
 
 def test_a_quiet_run_shows_only_warnings(bonfire, capsys):
-    spec = {"kind": "sweep", "version": 1, "name": "a", "command": ["true"], "files": [], "env": ["HF_TOKEN=abc"]}
-    bonfire.run(spec, quiet=True)
-    [secret] = capsys.readouterr().err.splitlines()
-    assert secret.startswith("warning: env: HF_TOKEN looks like a secret")
+    Path("prod.env").touch()
+    bonfire.run({"kind": "sweep", "version": 1, "name": "a", "command": ["true"]}, quiet=True)
+    [warning] = capsys.readouterr().err.splitlines()
+    assert warning.startswith("warning: not uploaded") and "prod.env" in warning
 
 
 def test_an_older_command_is_named(bonfire, tmp_path):

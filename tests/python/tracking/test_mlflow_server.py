@@ -259,7 +259,7 @@ def test_no_secret_is_sent_or_shown(folder, mlflow, door):
     assert door.requests == []
 
     hook = f"{door.url}/hook-SECRET"
-    spec = folder.program("secrets", [1], env={"KEY": "env-SECRET"}, notify={"url": hook, "on": ["failed"]})
+    spec = folder.program("secrets", [1], env={"SETTING": "env-SECRET"}, notify={"url": hook, "on": ["failed"]})
     named = folder.json("token", "create", "reader", "--role", "read")["token"]
     for token in [(folder.path / "bonfire-data/token").read_text(), named.upper()]:
         assert folder.json("run", spec, "--mlflow", door.url, MLFLOW_TRACKING_TOKEN=token)["state"] == "completed"

@@ -11,6 +11,7 @@
 //! With `data.stream`, a program gets a second URL, which [`files`] serves.
 
 pub mod files;
+mod redaction;
 mod steps;
 
 use std::collections::BTreeMap;
@@ -21,16 +22,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use bonfire_domain::model::checkpoint::Checkpoint;
+use bonfire_domain::WorkerId;
+use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::view::run_id;
-use bonfire_domain::{AttemptId, WorkerId};
 use bonfire_proto::forwarded_for;
 use bonfire_runtime::machine;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
@@ -43,7 +44,7 @@ use self::files::FileStream;
 use self::steps::StepNumbers;
 use super::link::{Upstream, coordinator_left, current_coordinator};
 
-/// Maximum size of a call that logs metrics.
+/// Maximum size of a call that logs metrics, and of any request that is searched for secrets.
 const BODY_BYTES_MAX: usize = 32 << 20;
 /// How long a call waits for a coordinator. Clients try again later.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(20);
@@ -61,6 +62,7 @@ struct Client {
     attempt: HeaderValue,
     /// Whether the program is a retraining job or a hand-over job, which may make any call.
     is_job: bool,
+    secrets: Arc<[String]>,
     metrics_file: PathBuf,
     steps: StepNumbers,
     created: Instant,
@@ -131,22 +133,21 @@ impl Proxy {
 
     /// Creates a URL for a trial, and returns the environment variables for MLflow's client.
     ///
-    /// - `from`: the checkpoint from which the trial continues.
     /// - `is_job`: whether the trial is a retraining job, or the hand-over job of a step.
+    /// - `secrets`: the texts that the program must not log.
     ///
     /// # Errors
     /// The system has no random numbers.
     pub fn add_trial(
         &self,
-        trial: &str,
+        order: &StartOrder,
         worker: WorkerId,
-        id: AttemptId,
-        from: Option<&Checkpoint>,
         metrics_file: PathBuf,
         is_job: bool,
+        secrets: &[String],
     ) -> io::Result<Vec<(String, String)>> {
         let secret = new_secret()?;
-        let run = run_id(trial);
+        let run = run_id(&order.label);
         let variables = [
             (
                 "MLFLOW_TRACKING_URI",
@@ -164,10 +165,11 @@ impl Proxy {
         });
         let client = Client {
             run,
-            attempt: forwarded_for::write(worker, id),
+            attempt: forwarded_for::write(worker, order.id),
             is_job,
+            secrets: secrets.into(),
             metrics_file,
-            steps: StepNumbers::after(from),
+            steps: StepNumbers::after(order.from.as_ref()),
             created: Instant::now(),
             experiment: Some(String::new()),
         };
@@ -337,9 +339,12 @@ async fn respond(
         }
     };
 
-    let identity = |client: &Client| (client.run.clone(), client.attempt.clone());
-    let client = lock(clients).get(&secret).map(identity);
-    let Some((run, attempt)) = client else {
+    let facts = |client: &Client| {
+        let secrets = Arc::clone(&client.secrets);
+        (client.run.clone(), client.attempt.clone(), secrets)
+    };
+    let client = lock(clients).get(&secret).map(facts);
+    let Some((run, attempt, secrets)) = client else {
         let message = "the trial with this address has ended";
         return error_response(StatusCode::FORBIDDEN, "PERMISSION_DENIED", message);
     };
@@ -376,20 +381,29 @@ async fn respond(
 
     let logs_metrics = request.method() == Method::POST
         && (path.ends_with("/runs/log-metric") || path.ends_with("/runs/log-batch"));
-    let response = if logs_metrics {
-        let (parts, body) = request.into_parts();
+    let bytes = request.body().size_hint().exact().unwrap_or(u64::MAX);
+    let is_searched =
+        job.is_none() && path.starts_with("/api/") && (1..=BODY_BYTES_MAX as u64).contains(&bytes);
+    let response = if logs_metrics || is_searched {
+        let (mut parts, body) = request.into_parts();
         let Ok(body) = Limited::new(body, BODY_BYTES_MAX).collect().await else {
             let message =
                 format!("the request is incomplete or has more than {BODY_BYTES_MAX} bytes");
             return error_response(StatusCode::BAD_REQUEST, "INVALID_PARAMETER_VALUE", &message);
         };
 
-        let body = body.to_bytes();
+        let is_artifact = parts.method == Method::PUT;
+        let body = redaction::without_secrets(body.to_bytes(), is_artifact, &secrets);
+        parts.headers.remove(header::TRANSFER_ENCODING);
+        parts
+            .headers
+            .insert(header::CONTENT_LENGTH, body.len().into());
         let request = Request::from_parts(parts, Full::new(body.clone()));
         let response = coordinator.blobs.forward(request, &path).await;
-        if response
-            .as_ref()
-            .is_ok_and(|response| response.status().is_success())
+        if logs_metrics
+            && response
+                .as_ref()
+                .is_ok_and(|response| response.status().is_success())
         {
             copy_metrics(&body, &run, clients, &secret);
         }
@@ -436,6 +450,7 @@ mod tests {
             run: "a-1".to_owned(),
             attempt: HeaderValue::from_static(""),
             is_job: false,
+            secrets: Arc::default(),
             metrics_file: PathBuf::new(),
             steps: StepNumbers::default(),
             created: Instant::now(),

@@ -14,6 +14,9 @@ use bonfire_domain::spec::{ImportedCheckpoint, Problem, Program, SearchSpec, Spe
 use bonfire_domain::{Digest, glob};
 use bonfire_runtime::protocol::draft::add_parts;
 use bonfire_serving::model::portable::PortableCheckpoint;
+use bonfire_store::credentials::{
+    Filter, Verdict, is_credentials, is_data_directory, left_out_note,
+};
 use serde_json::json;
 
 use crate::output::note;
@@ -141,6 +144,7 @@ impl Restoration {
             &mut saved,
             &self.saved,
             &name_of(self.place.as_ref().unwrap_or(&self.saved)),
+            true,
         )?;
         saved.finish()?;
 
@@ -148,11 +152,11 @@ impl Restoration {
         if let Some(place) = &self.place {
             let mut beside = tar::Builder::new(beside);
             for path in &self.beside {
-                append(&mut beside, path, &name_of(path))?;
+                append(&mut beside, path, &name_of(path), false)?;
             }
             let origin = folder.join(ORIGIN_FILE);
             fs::write(&origin, json!({ "path": place }).to_string())?;
-            append(&mut beside, &origin, ORIGIN_FILE)?;
+            append(&mut beside, &origin, ORIGIN_FILE, true)?;
             beside.finish()?;
         }
         Ok(parts)
@@ -174,13 +178,39 @@ fn name_of(path: &Path) -> String {
         .into_owned()
 }
 
-fn append(archive: &mut tar::Builder<File>, path: &Path, name: &str) -> io::Result<()> {
-    archive.sparse(false);
-    if path.is_dir() {
-        archive.append_dir_all(name, path)
+/// Adds a file or folder without the credentials in it. `is_named`: whether the user has named it.
+fn append(
+    archive: &mut tar::Builder<File>,
+    path: &Path,
+    name: &str,
+    is_named: bool,
+) -> io::Result<()> {
+    let verdict = if !path.is_dir() {
+        let filter = Filter::of_shell().for_data();
+        filter.judge_file(path, fs::metadata(path)?.len(), is_named)?
+    } else if !is_named && (is_credentials(path) || is_data_directory(path)) {
+        Verdict::LeaveOut
     } else {
-        archive.append_path_with_name(path, name)
+        Verdict::Send
+    };
+
+    match verdict {
+        Verdict::Send => {
+            archive.sparse(false);
+            archive.append_path_with_name(path, name)?;
+            for inner in entries_of(path)? {
+                append(
+                    archive,
+                    &inner,
+                    &format!("{name}/{}", name_of(&inner)),
+                    false,
+                )?;
+            }
+        }
+        Verdict::LeaveOut => note(&left_out_note(&[path.display().to_string()])),
+        Verdict::Refuse(why) => return Err(io::Error::other(format!("{} {why}", path.display()))),
     }
+    Ok(())
 }
 
 /// The chunks of a file, each with its offset.

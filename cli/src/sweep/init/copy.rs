@@ -9,9 +9,9 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use bonfire_client::sweep::files::{IGNORE_FILE, is_environment, is_excluded};
+use bonfire_client::sweep::files::{IGNORE_FILE, is_environment, is_excluded, walk_of};
 use bonfire_client::text;
-use bonfire_domain::model::outputs::is_credentials;
+use bonfire_store::credentials::is_credentials;
 use ignore::WalkBuilder;
 
 use super::page::{Page, list};
@@ -260,19 +260,16 @@ fn walk(
     scratch: &Path,
     ignores: bool,
 ) -> impl Iterator<Item = (PathBuf, fs::Metadata)> + use<> {
-    let mut walk = WalkBuilder::new(root);
+    let mut walk = if ignores {
+        walk_of(root, true)
+    } else {
+        let mut all = WalkBuilder::new(root);
+        all.standard_filters(false).follow_links(true);
+        all
+    };
     let root = root.to_owned();
     let scratch = scratch.to_owned();
-    walk.standard_filters(false)
-        .follow_links(true)
-        .filter_entry(move |entry| entry.path() != scratch && !is_excluded(entry.path()));
-    if ignores {
-        let is_in_repository = root.ancestors().any(|folder| folder.join(".git").exists());
-        walk.parents(true)
-            .git_ignore(true)
-            .require_git(is_in_repository)
-            .add_custom_ignore_filename(IGNORE_FILE);
-    }
+    walk.filter_entry(move |entry| entry.path() != scratch && !is_excluded(entry.path()));
     walk.build().flatten().filter_map(move |entry| {
         Some((
             entry.path().strip_prefix(&root).ok()?.to_owned(),

@@ -17,9 +17,11 @@ use bonfire_domain::Digest;
 use bonfire_domain::admission::{Admitted, Notices, Stage, fit};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::origin::Origin;
+use bonfire_domain::model::secrets::written_secrets;
 use bonfire_domain::spec::{Problem, Spec, SpecText, TEXT_BYTES_MAX, check, place};
 use bonfire_proto::bodies::Submitted;
 use bonfire_proto::wire::Submit;
+use bonfire_store::credentials::Filter;
 use http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
@@ -89,10 +91,13 @@ impl<E: Into<CommandError>> From<E> for SubmitError {
 pub(super) async fn post(
     State(context): State<Context>,
     options: Result<Query<Options>, QueryRejection>,
+    headers: HeaderMap,
     body: Body,
 ) -> Response {
+    let own_token = crate::api::auth::secret(&headers, "").unwrap_or_default();
+    let filter = Filter::default().with_token(&String::from_utf8_lossy(own_token));
     let submitted = match options {
-        Ok(Query(options)) => submit(&context, options, body).await,
+        Ok(Query(options)) => submit(&context, options, body, filter).await,
         Err(rejection) => Err(invalid(rejection.body_text())),
     };
     match submitted {
@@ -109,6 +114,7 @@ async fn submit(
     context: &Context,
     options: Options,
     body: Body,
+    filter: Filter,
 ) -> Result<(StatusCode, Submitted), SubmitError> {
     // An empty key, such as an unset shell variable, would make all such requests look like
     // repeats.
@@ -118,7 +124,7 @@ async fn submit(
         ));
     }
 
-    let submission = receive(context, options.spec, body).await?;
+    let submission = receive(context, options.spec, body, filter).await?;
     let request_id = stored_number(options.request.as_deref(), &submission.spec.canonical())?;
     create(context, submission, request_id, CallOptions::default()).await
 }
@@ -199,6 +205,7 @@ async fn receive(
     context: &Context,
     path: Option<String>,
     body: Body,
+    filter: Filter,
 ) -> Result<Submission, SubmitError> {
     let Some(path) = path else {
         let text = read_text(body).await?;
@@ -210,7 +217,7 @@ async fn receive(
     let parsed = spawn_blocking(move || {
         let mut archive = Archive::receive(body, &data).map_err(archive_error)?;
         let text = archive.take_spec(&path).map_err(archive_error)?;
-        parse(text, Some(archive))
+        parse(text, Some((archive, filter)))
     });
     parsed.await.map_err(|_| AppError::Stopping)?
 }
@@ -239,7 +246,7 @@ async fn read_text(mut body: Body) -> Result<Vec<u8>, SubmitError> {
 }
 
 /// Checks the text of a spec, and packs the files of its program.
-fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Submission, SubmitError> {
+fn parse(text: Vec<u8>, archive: Option<(Archive, Filter)>) -> Result<Submission, SubmitError> {
     let mut spec = check(&text, &[]).map_err(|mut problems| {
         let is_json = text.trim_ascii_start().starts_with(b"{");
         if archive.is_none() && !is_json && !text.contains(&b'\n') {
@@ -249,12 +256,15 @@ fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Submission, SubmitEr
         CommandError::Problems(problems)
     })?;
     let mut problems = raw_spec::client_only_problems(&spec);
+    problems.extend(written_secrets(&spec, &Default::default()));
     let mut notices = Notices::default();
     let mut files = None;
 
     match (&mut spec.program, archive) {
-        (Some(program), Some(mut archive)) => {
-            let selection = select::select(&mut archive, program);
+        (Some(program), Some((mut archive, filter))) => {
+            let filter = filter.with_webhook(&spec.tracking.notify.url);
+            let selection =
+                select::select(&mut archive, program, &filter).map_err(archive_error)?;
             problems.extend(selection.problems);
             notices = selection.notices;
             files = archive.pack().map_err(archive_error)?;

@@ -1,5 +1,8 @@
 //! Finds the files that a program needs, and packs them into an archive.
 
+mod credentials;
+mod ignore_rules;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
@@ -8,10 +11,10 @@ use std::sync::mpsc;
 
 use bonfire_domain::admission::leftover_checkpoints::LeftoverFilter;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::model::outputs::is_credentials;
 use bonfire_domain::spec::Program;
-use ignore::WalkBuilder;
+use bonfire_store::credentials::{Filter, is_credentials, is_data_directory};
 
+pub use self::ignore_rules::walk_of;
 use crate::text;
 
 /// Maximum total size of the files.
@@ -20,7 +23,7 @@ const FILES_MAX: usize = 100_000;
 /// Number of large folders that the error names if there is too much to upload.
 const FOLDERS_MAX: usize = 3;
 /// Names of files and folders that are never included.
-const EXCLUDED: [&str; 3] = [".git", "__pycache__", ".env"];
+const EXCLUDED: [&str; 2] = [".git", "__pycache__"];
 pub const IGNORE_FILE: &str = ".bonfireignore";
 /// All files get this time (the year 2000), so that equal files give equal archives. Zip files
 /// cannot store times before 1980.
@@ -94,24 +97,27 @@ fn canonical(path: &Path) -> PathBuf {
 
 impl Files {
     pub(super) fn leave_out(&mut self, file: &Path) {
-        self.all.retain(|_, (source, _)| {
+        let is_other = |source: &Path| {
             source.file_name() != file.file_name() || canonical(source) != canonical(file)
-        });
+        };
+        self.all.retain(|_, (source, _)| is_other(source));
+        self.private.retain(|path| is_other(&self.root.join(path)));
     }
 
-    /// Finds the files that a program lists, without ignored ones, its image, its `data.files`, and
-    /// checkpoints of earlier runs.
+    /// Finds the files that a program lists, without ignored ones, credentials, its image, its
+    /// `data.files`, and checkpoints of earlier runs.
     ///
     /// - `folder`: the folder of the spec. The entries of `files` are relative to it.
     /// - `without_hidden`: hidden files count as credentials, which are left out unless an entry
     ///   names them.
     ///
     /// # Errors
-    /// The number of the invalid entry and the reason. `None` instead of a number if all files
-    /// together are too large.
+    /// The number of the invalid entry and the reason. `None` instead of a number if a file
+    /// has a secret, or all files together are too large.
     pub fn find(
         folder: &Path,
         program: &Program,
+        filter: &Filter,
         without_hidden: bool,
     ) -> Result<Files, (Option<usize>, String)> {
         let root = root_of(folder, program);
@@ -158,7 +164,10 @@ impl Files {
             }
         }
 
-        files.check_size().map_err(|text| (None, text))?;
+        files
+            .remove_credentials(filter)
+            .and_then(|()| files.check_size())
+            .map_err(|text| (None, text))?;
         Ok(files)
     }
 
@@ -179,16 +188,12 @@ impl Files {
         if let Some(name) = target.file_name().and_then(|name| name.to_str())
             && EXCLUDED.contains(&name)
         {
-            return Err(format!(
-                "{name} is never uploaded; list environment variables in secrets: instead"
-            ));
+            return Err(format!("{name} is never uploaded: remove this entry"));
         }
 
         // Such an entry would add nothing else, so it stands for ignored files.
         let mut others = self.listed.iter().enumerate();
         let is_inside_another = others.any(|(i, other)| i != number && target.starts_with(other));
-        let full = canonical(top);
-        let is_in_repository = full.ancestors().any(|folder| folder.join(".git").exists());
         let data = self.data.clone();
         let is_data = move |path: &Path| !data.is_empty() && data.contains(&canonical(path));
         let (found_private, private) = mpsc::channel();
@@ -204,24 +209,14 @@ impl Files {
             is_private && found_private.send(path.to_owned()).is_ok()
         };
 
-        let mut walk = WalkBuilder::new(top);
-        walk.hidden(false)
-            .ignore(false)
-            .git_global(false)
-            .git_ignore(!is_inside_another)
-            .git_exclude(false)
-            // In a repository, `.gitignore` files above it do not count, such as one of a home
-            // folder that excludes everything.
-            .require_git(is_in_repository)
-            .add_custom_ignore_filename(IGNORE_FILE)
-            .follow_links(true)
-            .filter_entry(move |entry| {
-                entry.depth() == 0
-                    || !(is_excluded(entry.path())
-                        || (without_caches && entry.path().join("CACHEDIR.TAG").exists())
-                        || is_data(entry.path())
-                        || is_private(entry.path()))
-            });
+        let mut walk = walk_of(top, !is_inside_another);
+        walk.filter_entry(move |entry| {
+            entry.depth() == 0
+                || !(is_excluded(entry.path())
+                    || (without_caches && entry.path().join("CACHEDIR.TAG").exists())
+                    || is_data(entry.path())
+                    || is_private(entry.path()))
+        });
 
         for file in walk.build() {
             let (metadata, file) = match file.and_then(|file| Ok((file.metadata()?, file))) {
@@ -450,13 +445,11 @@ fn is_executable(file: &Path) -> io::Result<bool> {
     Ok(fs::metadata(file)?.permissions().mode() & 0o111 != 0)
 }
 
-/// Whether a path is a repository, a cache, a secret, a virtual environment or a results folder.
+/// Whether a path is a repository, a cache, a virtual environment or a results folder.
 pub fn is_excluded(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str());
     let is_listed = name.is_some_and(|name| EXCLUDED.contains(&name));
-    let is_results =
-        || fs::read(path.join("format")).is_ok_and(|text| text.starts_with(b"bonfire-data "));
-    is_listed || (path.is_dir() && (is_environment(path) || is_results()))
+    is_listed || (path.is_dir() && (is_environment(path) || is_data_directory(path)))
 }
 
 /// Whether a folder is a virtual environment of Python or conda.
@@ -502,7 +495,7 @@ mod tests {
             files: vec![".".to_owned(), "named.txt".to_owned()],
             ..Program::default()
         };
-        let list = || Files::find(project.path(), &program, false).unwrap();
+        let list = || Files::find(project.path(), &program, &Filter::default(), false).unwrap();
         let pack = |files: &Files| files.pack(tempfile::tempfile().unwrap());
         let files = list();
 
@@ -521,7 +514,7 @@ mod tests {
             command: command.split(' ').map(str::to_owned).collect(),
             ..Program::default()
         };
-        let files = Files::find(folder, &program, false).unwrap();
+        let files = Files::find(folder, &program, &Filter::default(), false).unwrap();
         let paths = files.iter().map(|(path, ..)| path.to_str().unwrap());
         paths.collect::<Vec<_>>().join(" ")
     }

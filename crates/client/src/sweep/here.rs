@@ -1,7 +1,7 @@
 //! What a program in place takes from this shell, and when a program in a copy would better run in
 //! place.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bonfire_domain::model::settings::SEEN_BY_CLIENT;
 use bonfire_domain::spec::Here;
@@ -10,11 +10,15 @@ use bonfire_domain::view::FleetDocument;
 use super::spec_file::SpecFile;
 use crate::{Client, Error, documents};
 
+pub(super) fn shell_variables() -> BTreeMap<String, String> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
+}
+
 /// Leaves out bonfire's own variables, and any others that have the token.
 pub(super) fn take_shell(here: &mut Here, token: &str) {
-    let texts = std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    here.shell = texts.collect();
+    here.shell = shell_variables();
     // MLflow's client is set up for this fleet. A trial gets an address of its own for that.
     if here
         .shell

@@ -100,8 +100,8 @@ fn named_in(file: &Path) -> Option<Vec<PathBuf>> {
 fn is_left_out(files: &Files, path: &Path) -> bool {
     let on_disk = files.root().join(path);
     let is_never_sent = || {
-        path.ancestors()
-            .any(|part| part != Path::new("") && is_excluded(&files.root().join(part)))
+        let mut parts = path.ancestors().filter(|part| *part != Path::new(""));
+        parts.any(|part| files.private().contains(part) || is_excluded(&files.root().join(part)))
     };
     if files.contains(path) || !on_disk.exists() || is_never_sent() {
         return false;
@@ -156,7 +156,8 @@ mod tests {
             files: vec![".".to_owned()],
             ..Program::default()
         };
-        let found = find(&Files::find(project.path(), &program, false).unwrap(), &[]);
+        let files = Files::find(project.path(), &program, &Default::default(), false);
+        let found = find(&files.unwrap(), &[]);
         let found: Vec<&str> = found.keys().map(|path| path.to_str().unwrap()).collect();
         assert_eq!(found.join(" "), expected, "{text}");
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bonfire_domain::Digest;
-use bonfire_domain::model::outputs::is_credentials;
 use bonfire_store::checkout::small_digest;
+use bonfire_store::credentials::is_credentials;
 use bonfire_store::listing::candidate_names;
 
 const FILES_MAX: usize = 32;

@@ -179,7 +179,12 @@ pub fn has_other_program(file: &SpecFile, stored: &Spec) -> bool {
         return false;
     };
     program.complete_from(stored);
-    let has_other_value = |name: &String| std::env::var(name).ok().as_ref() != stored.env.get(name);
+    // The fleet does not show secrets, so a replaced one is no change.
+    let has_other_value = |name: &String| {
+        let own = std::env::var(name).ok();
+        let shown = own.map(|own| bonfire_domain::model::secrets::shown_value(name, &own));
+        shown.as_ref() != stored.env.get(name)
+    };
     program != *stored || program.env_names.iter().any(has_other_value)
 }
 

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 
 use bonfire_domain::admission::paths::script_of;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::model::secrets::secret_warnings;
+use bonfire_domain::model::secrets::{token, written_secrets};
 use bonfire_domain::model::settings::PROJECT_FOLDER;
 use bonfire_domain::spec::{Problem, Program};
 use bonfire_domain::view::FleetDocument;
+use bonfire_store::credentials::{Filter, left_out_note};
 
 use crate::dataset::import::interrupted;
 use crate::sweep::files::{Files, IGNORE_FILE, is_environment, product_of, root_of};
@@ -62,11 +63,49 @@ pub fn use_product(folder: &Path, program: &mut Program) {
     }
 }
 
-/// Checks that the files can be uploaded, and contain the script that the command starts.
+/// Refuses a spec with a secret in it. The error does not quote the spec, since it may get into a
+/// log.
+fn check_secrets(file: &SpecFile) -> Result<(), Error> {
+    let problems = written_secrets(&file.spec, &super::here::shell_variables());
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let texts: Vec<String> = problems.iter().map(Problem::to_string).collect();
+    Err(Error {
+        problems,
+        ..Error::invalid(texts.join("\n"))
+    })
+}
+
+/// Refuses files with the token of this client, if the token has no checksum by which
+/// [`SpecFile::program_files`] would have recognised it.
+fn check_own_token(client: &Client, files: &Files) -> Result<(), Error> {
+    let own = client.fleet.token().expose();
+    if token::has_checksum(own.as_bytes()) {
+        return Ok(());
+    }
+    let mut rest = files.clone();
+    rest.remove_credentials(&Filter::default().with_token(own))
+        .map_err(Error::invalid)?;
+    match rest.private().difference(files.private()).next() {
+        Some(path) => Err(Error::invalid(format!(
+            "{} holds your token, which all readers of the fleet could then use",
+            path.display()
+        ))
+        .hint(format!(
+            "remove the token, or list the file in {IGNORE_FILE}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Checks that the spec has no secrets, that the files can be uploaded, and that they contain the
+/// script that the command starts.
 ///
 /// # Errors
 /// What is missing, at its position in the spec.
 pub fn check(file: &SpecFile) -> Result<(), Error> {
+    check_secrets(file)?;
     let files = file.program_files()?;
     let Some(program) = file
         .spec
@@ -162,7 +201,7 @@ fn why_and_how(file: &SpecFile, files: &Files, path: &Path) -> String {
     )
 }
 
-/// What the program may miss on a worker, and which secrets would be stored.
+/// What the program may miss on a worker.
 pub fn warnings(file: &SpecFile) -> Vec<String> {
     let (Some(program), Ok(files)) = (&file.spec.program, file.program_files()) else {
         return Vec::new();
@@ -175,8 +214,6 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
         )
     }).collect();
 
-    let is_file = |value: &str| value.starts_with('/') && Path::new(value).exists();
-    warnings.extend(secret_warnings(&with_shell(program).0, is_file));
     warnings.extend(super::sbatch::notes(
         &root_of(file.folder(), program),
         &program.command,
@@ -187,17 +224,15 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
         return warnings;
     }
 
-    if let Some(first) = files.private().first() {
+    if !files.private().is_empty() {
         let names: Vec<_> = files
             .private()
             .iter()
             .map(|path| path.display().to_string())
             .collect();
         warnings.push(format!(
-            "not uploaded, because all who may read the sweep could download credentials in them: {}. Use secrets for a token, or name \
-             what the program needs, as in files: [., {}]",
-            bonfire_domain::cluster::list_names(&names),
-            first.display()
+            "{}. Give a program its keys with secrets; a file without any is sent if files names it",
+            left_out_note(&names)
         ));
     }
 
@@ -234,6 +269,7 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
         return Ok(None);
     };
 
+    check_secrets(file)?;
     let (mut program, problems) = with_shell(program);
     if !problems.is_empty() {
         return Err(file.problems(problems));
@@ -251,6 +287,7 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
 
     let files = file.program_files()?;
     if !files.is_empty() {
+        check_own_token(client, &files)?;
         let (folder, _lock) = client.scratch()?;
         let path = folder.path().join("files.tar.zst");
         let deleted = File::create(&path)

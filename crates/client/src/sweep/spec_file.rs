@@ -180,14 +180,16 @@ impl SpecFile {
         else {
             return Ok(Files::default());
         };
-        let mut files = Files::find(self.folder(), program, super::job::is_in_home(self)).map_err(
-            |(entry, message)| {
-                let path = entry.map_or_else(|| "files".to_owned(), |i| format!("files[{i}]"));
-                self.problems(vec![Problem::at_path(&path, message)])
-            },
-        )?;
-        // Otherwise a change of one step would change the code of all steps.
-        if self.spec.step.file.is_some() {
+        let webhook = &self.spec.tracking.notify.url;
+        let filter = bonfire_store::credentials::Filter::of_shell().with_webhook(webhook);
+        let without_hidden = super::job::is_in_home(self);
+        let found = Files::find(self.folder(), program, &filter, without_hidden);
+        let mut files = found.map_err(|(entry, message)| {
+            let path = entry.map_or_else(|| "files".to_owned(), |i| format!("files[{i}]"));
+            self.problems(vec![Problem::at_path(&path, message)])
+        })?;
+        // A change of one step must not change the code of all steps, and a webhook is a secret.
+        if self.spec.step.file.is_some() || !webhook.is_empty() {
             files.leave_out(&self.path);
         }
         Ok(files)

@@ -6,6 +6,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use bonfire_store::credentials::{Filter, Verdict, is_credentials, is_data_directory};
+
 use super::stamps::{self, Stamps};
 use super::{Fence, Listed, Source};
 use crate::error::DataError;
@@ -24,6 +26,7 @@ pub struct Folder {
     stamps: Stamps,
     /// Set if the files stay in place.
     fence: Option<Fence>,
+    filter: Filter,
 }
 
 struct Walk<'a> {
@@ -33,6 +36,8 @@ struct Walk<'a> {
     ancestors: Vec<(u64, u64)>,
     /// The number of sockets, pipes and devices, and the first one.
     special: (usize, PathBuf),
+    /// The paths that are left out because they have credentials.
+    private: Vec<String>,
 }
 
 impl Folder {
@@ -42,6 +47,7 @@ impl Folder {
         let failed = |e| DataError::read(path, e);
         let metadata = fs::metadata(path).map_err(failed)?;
         let stamps = Stamps::now();
+        let filter = Filter::of_shell().for_data();
         if metadata.is_dir() {
             let root = path.canonicalize().map_err(failed)?;
             return Ok(Folder {
@@ -49,6 +55,7 @@ impl Folder {
                 only: None,
                 stamps,
                 fence: None,
+                filter,
             });
         }
         if !metadata.is_file() {
@@ -63,6 +70,7 @@ impl Folder {
             only,
             stamps,
             fence: None,
+            filter,
         })
     }
 
@@ -87,6 +95,17 @@ impl Folder {
             path,
             bytes: metadata.len(),
             stamp: self.stamp(metadata),
+        }
+    }
+
+    /// Whether a file may leave this machine. `is_named`: whether the file is the source itself.
+    fn may_send(&self, path: &Path, bytes: u64, is_named: bool) -> Result<bool, DataError> {
+        match self.filter.judge_file(path, bytes, is_named) {
+            Ok(Verdict::Refuse(why)) => Err(DataError::source(path, why)),
+            Ok(verdict) => Ok(verdict == Verdict::Send),
+            // The import reports a file that was deleted meanwhile.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+            Err(error) => Err(DataError::read(path, error)),
         }
     }
 
@@ -123,7 +142,11 @@ impl Source for Folder {
     ) -> Result<Vec<String>, DataError> {
         if let Some(name) = &self.only {
             self.check_fence(&self.root.join(name))?;
-            self.find(name)?.map(add).transpose()?;
+            if let Some(file) = self.find(name)?
+                && self.may_send(&self.root.join(name), file.bytes, true)?
+            {
+                add(file)?;
+            }
             return Ok(Vec::new());
         }
         let mut walk = Walk {
@@ -131,15 +154,24 @@ impl Source for Folder {
             add,
             ancestors: Vec::new(),
             special: (0, PathBuf::new()),
+            private: Vec::new(),
         };
         let metadata = fs::metadata(&self.root).map_err(|e| DataError::read(&self.root, e))?;
         walk.folder(&self.root, &metadata, "")?;
+
+        let mut notes = Vec::new();
         let (count, first) = walk.special;
-        let note = format!(
-            "left out: {}, such as {first:?}; sockets, pipes and devices have no content",
-            counted(count, "special file")
-        );
-        Ok((count > 0).then_some(note).into_iter().collect::<Vec<_>>())
+        if count > 0 {
+            notes.push(format!(
+                "left out: {}, such as {first:?}; sockets, pipes and devices have no content",
+                counted(count, "special file")
+            ));
+        }
+        if !walk.private.is_empty() {
+            walk.private.sort();
+            notes.push(bonfire_store::credentials::left_out_note(&walk.private));
+        }
+        Ok(notes)
     }
 
     fn find(&self, path: &str) -> Result<Option<Listed>, DataError> {
@@ -193,7 +225,15 @@ impl Walk<'_> {
             };
 
             let name = name_of(&path)?;
-            if metadata.is_file() {
+            let is_private = if metadata.is_file() {
+                !self.source.may_send(&path, metadata.len(), false)?
+            } else {
+                is_credentials(&path) || (name != OWN_FOLDER && is_data_directory(&path))
+            };
+
+            if is_private {
+                self.private.push([prefix, name].concat());
+            } else if metadata.is_file() {
                 if self.source.fence.is_some() && path.is_symlink() {
                     self.source.check_fence(&path)?;
                 }

@@ -66,6 +66,13 @@ pub fn escape(url: &str) -> String {
     )
 }
 
+/// The password of the address in a word, such as `--db=postgres://ann:PASSWORD@host`.
+pub fn of(word: &str) -> Option<&str> {
+    let (before, _) = word.split_once("://")?;
+    let before_scheme = before.trim_end_matches(|c: char| c.is_ascii_alphanumeric());
+    Some(Login::find(&word[before_scheme.len()..])?.password)
+}
+
 /// The address without its password, for storing it.
 pub fn remove(url: &str) -> String {
     let url = match Login::find(url) {

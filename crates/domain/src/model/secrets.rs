@@ -1,6 +1,9 @@
-//! Hides secrets in texts that leave a process, such as log records and messages to webhooks. Such
-//! texts quote the errors of users' programs, of libraries and of other servers.
+//! Recognises secrets, and hides them in texts that leave a process, such as log records and
+//! messages to webhooks. Such texts quote the errors of users' programs, of libraries and of other
+//! servers.
 
+mod specs;
+pub mod token;
 mod variables;
 
 use std::borrow::Cow;
@@ -11,7 +14,8 @@ use regex::Regex;
 
 use super::password;
 
-pub use variables::{hide_secrets_of, hide_values, secret_values, secret_warnings};
+pub use specs::{hide_secrets_of, how_to_pass, submitted_secrets, written_secrets};
+pub use variables::{hide_marked, hide_values, is_unusual, secret_values, secrets_in, shown_value};
 
 /// The forms of secrets, each with its replacement.
 const PATTERNS: [(&str, &str); 4] = [
@@ -26,9 +30,7 @@ const PATTERNS: [(&str, &str); 4] = [
     (r"://[^\s/:@]+@", "://***@"),
     (r"(Bearer|Basic) [[:word:].~+/=-]{8,}", "$1 ***"),
 ];
-/// A token of the fleet has this many hexadecimal digits.
-const TOKEN_DIGITS: usize = 64;
-/// After these texts, as many digits are a digest.
+/// After these texts, as many digits as a token has are a digest.
 const DIGEST_PREFIXES: [&str; 2] = ["blobs/", "sha256:"];
 
 /// The secrets that a process knows, and the forms by which it recognises others.
@@ -38,10 +40,9 @@ pub struct Secrets {
 
 impl Secrets {
     /// - `variables`: the environment of the process.
-    /// - `is_file`: whether a value is the path of a file, and so only says where a secret is.
-    pub fn of(variables: &BTreeMap<String, String>, is_file: fn(&str) -> bool) -> Secrets {
+    pub fn of(variables: &BTreeMap<String, String>) -> Secrets {
         Secrets {
-            values: secret_values(variables, is_file),
+            values: secret_values(variables),
         }
     }
 
@@ -71,6 +72,12 @@ impl Secrets {
     }
 }
 
+/// Whether a file or a text has a token of any fleet.
+pub fn has_token(content: &[u8]) -> bool {
+    let mut words = token::candidates(content).into_iter();
+    words.any(|place| token::has_checksum(&content[place]))
+}
+
 /// The TOML parser quotes the wrong line, whose value may be a secret of any form. Keeps only the
 /// key of that line.
 pub fn without_quoted_value(toml_error: impl ToString) -> String {
@@ -92,7 +99,7 @@ pub fn without_quoted_value(toml_error: impl ToString) -> String {
 }
 
 fn hide_tokens(text: &mut String) {
-    if text.len() < TOKEN_DIGITS {
+    if text.len() < token::DIGITS {
         return;
     }
 
@@ -105,7 +112,7 @@ fn hide_tokens(text: &mut String) {
                 .iter()
                 .any(|prefix| hidden.ends_with(prefix))
         };
-        if digits.len() >= TOKEN_DIGITS && !is_digest() {
+        if digits.len() >= token::DIGITS && !is_digest() {
             hidden.push_str("***");
             hidden.push_str(&piece[digits.len()..]);
         } else {
@@ -123,7 +130,7 @@ mod tests {
         let variables = [("HF_TOKEN", "hf_TOPSECRET"), ("USER", "annabelle")];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let mut text = text.to_owned();
-        Secrets::of(&variables.into(), |_| false).hide_in(&mut text);
+        Secrets::of(&variables.into()).hide_in(&mut text);
         text
     }
 

@@ -283,9 +283,11 @@ fn variables(program: &Program) -> Facts {
     for (name, value) in &mut variables {
         // The user has kept the values of these variables out of the spec.
         if program.env_names.contains(name) {
+            // A password could be guessed from its digest.
+            let shown = crate::model::secrets::shown_value(name, value);
             *value = format!(
                 "from the shell, with the digest {}",
-                Digest::of(value.as_bytes()).short()
+                Digest::of(shown.as_bytes()).short()
             );
         }
     }

@@ -5,6 +5,7 @@
 use serde_json::Value;
 
 use super::TrialDocument;
+use crate::model::secrets::shown_value;
 
 const HIDDEN: &str = "***";
 
@@ -28,15 +29,29 @@ pub fn hide_env(parent: &mut Value) -> bool {
     }
 }
 
-/// A canonical spec without the environment variables that were captured from the user's shell for
-/// an in-place program. No reader may see these.
+/// A canonical spec without what no reader may see of the submitter's shell: all variables of a
+/// program in place, and the secrets that `env` has taken from it.
 pub fn without_shell(canonical: String) -> String {
-    let mut spec: Value = serde_json::from_str(&canonical).unwrap_or_default();
-    match spec.pointer_mut("/program/here/shell") {
-        Some(shell) => *shell = serde_json::json!({}),
-        None => return canonical,
+    let Ok(stored) = serde_json::from_str::<Value>(&canonical) else {
+        return canonical;
+    };
+    let mut spec = stored.clone();
+    if let Some(shell) = spec.pointer_mut("/program/here/shell") {
+        *shell = serde_json::json!({});
     }
-    spec.to_string()
+
+    let names = stored["program"]["env_names"].as_array();
+    for name in names.into_iter().flatten().filter_map(Value::as_str) {
+        if let Some(value) = stored["program"]["env"][name].as_str() {
+            spec["program"]["env"][name] = shown_value(name, value).into();
+        }
+    }
+
+    if spec == stored {
+        canonical
+    } else {
+        spec.to_string()
+    }
 }
 
 /// [`hide_env`] for a canonical spec.

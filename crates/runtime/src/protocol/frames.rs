@@ -143,7 +143,8 @@ pub struct LocalProgram {
     pub mlflow_variables: Vec<(String, String)>,
     /// Its GPUs, such as `cuda:0`.
     pub gpus: Vec<String>,
-    /// Names of the variables with secrets.
+    /// The texts that the agent hides in the program's stacks.
+    #[serde(skip)]
     pub secrets: Vec<String>,
     /// What runs its container, if it has an image.
     pub engine: Option<Engine>,

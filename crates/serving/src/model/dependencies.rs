@@ -37,6 +37,9 @@ pub async fn record(client: &Client, model: &mut ModelDescription) -> Result<(),
     model.program = program.map(|mut program| {
         let names = program.env_names;
         program.env.retain(|name, _| names.contains(name));
+        // The fleet does not show a secret, so the server must have its own.
+        let hidden = program.env.extract_if(.., |_, value| value.contains("***"));
+        program.secrets.extend(hidden.map(|(name, _)| name));
         ProgramNeeds {
             shell_env: program.env,
             secrets: program.secrets,

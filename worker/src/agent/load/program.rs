@@ -48,18 +48,12 @@ impl Loader {
         };
 
         let metrics_file = metrics_file(&self.spool_of(order));
-        let from = order.from.as_ref();
+        let secrets = bonfire_launch::secrets::secrets_of_program(program);
         let register = |proxy: &Proxy| {
-            proxy.add_trial(
-                &order.label,
-                self.host.worker,
-                order.id,
-                from,
-                metrics_file,
-                Spec::from_canonical(&order.spec).is_ok_and(|spec| {
-                    matches!(spec.kind(), SweepKind::RetrainingTask | SweepKind::HandOver)
-                }),
-            )
+            let is_job = Spec::from_canonical(&order.spec).is_ok_and(|spec| {
+                matches!(spec.kind(), SweepKind::RetrainingTask | SweepKind::HandOver)
+            });
+            proxy.add_trial(order, self.host.worker, metrics_file, is_job, &secrets)
         };
         let mlflow_variables = self.host.proxy.as_ref().map(register).transpose();
         let mut variables = mlflow_variables
@@ -81,7 +75,7 @@ impl Loader {
             data,
             worker_dir,
             mlflow_variables: variables,
-            secrets: program.secrets.clone(),
+            secrets,
             account: program.account.clone(),
             image,
             ..LocalProgram::default()

@@ -12,6 +12,7 @@ use bonfire_domain::model::outputs::{
     FileDetails, FileManifest, FileSet, Links, ManifestFile, PackedFiles,
 };
 use bonfire_launch::secrets::has_secret;
+use bonfire_store::credentials::{Filter, Verdict};
 use tokio::sync::mpsc;
 
 use super::blocking;
@@ -184,6 +185,13 @@ impl OutputUploader {
         mut sink: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<BlobRef, String> {
         let unreadable = |error: io::Error| format!("cannot be read: {error}");
+        let verdict = Filter::default()
+            .for_data()
+            .judge_file(&file.path, file.bytes, false);
+        if verdict.map_err(unreadable)? != Verdict::Send {
+            return Err("contains a secret".to_owned());
+        }
+
         let mut reader = File::open(&file.path).map_err(unreadable)?;
         let mut hasher = blake3::Hasher::new();
         let mut buffer = Vec::new();

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use bonfire_domain::messages::stacks::{ProcessStack, describe};
 use bonfire_domain::model::metric::LogLine;
 use bonfire_domain::spec::{AttemptLimits, Millis};
-use bonfire_launch::secrets::secrets_of;
 use bonfire_runtime::machine::clock;
 use bonfire_runtime::machine::process::memory;
 use bonfire_runtime::machine::process::tree::descendants;
@@ -27,7 +26,7 @@ pub(super) struct RunningProgram {
     /// descendants of the executor.
     is_detached: bool,
     has_account: bool,
-    /// Names of the variables with secrets.
+    /// The texts that its stacks must not show.
     secrets: Vec<String>,
 }
 
@@ -211,12 +210,11 @@ impl SlotState {
             };
 
             let work = work_folder(&program.spool);
-            let secrets = secrets_of(&program.secrets);
             let work = std::fs::read_link(&work).unwrap_or(work);
             collect_stacks(
                 program.processes(executor),
                 &work,
-                &secrets,
+                &program.secrets,
                 !program.has_account,
             )
             .await

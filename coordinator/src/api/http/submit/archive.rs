@@ -11,6 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use axum::body::Body;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::TEXT_BYTES_MAX;
+use bonfire_store::credentials::{DATA_MARKER, Filter, Verdict};
 use bytes::Bytes;
 use tar::EntryType;
 use tokio::runtime::Handle;
@@ -192,17 +193,31 @@ impl Archive {
 
     /// Whether an entry starts like the `format` file of a bonfire data directory.
     pub(super) fn is_data_directory_marker(&self, entry: SubmittedEntry) -> bool {
-        const START: &[u8] = b"bonfire-data ";
-        let mut start = [0; START.len()];
+        let mut start = [0; DATA_MARKER.len()];
         let SubmittedEntry::File(content) = entry else {
             return false;
         };
-        content.bytes >= START.len() as u64
+        content.bytes >= DATA_MARKER.len() as u64
             && self
                 .contents
                 .read_exact_at(&mut start, content.offset)
                 .is_ok()
-            && start == START
+            && start == DATA_MARKER
+    }
+
+    /// [`Filter::judge`] for a file of the archive.
+    pub(super) fn judge(
+        &self,
+        filter: &Filter,
+        path: &Path,
+        is_named: bool,
+    ) -> io::Result<Verdict> {
+        let Some(SubmittedEntry::File(content)) = self.files.get(path) else {
+            return Ok(Verdict::Send);
+        };
+        let mut contents = &self.contents;
+        contents.seek(SeekFrom::Start(content.offset))?;
+        filter.judge(path, contents.take(content.bytes), content.bytes, is_named)
     }
 
     /// Packs the files into a compressed archive, whose bytes depend only on names, contents and

@@ -2,17 +2,19 @@
 //! files that the program's command names.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::admission::Notices;
 use bonfire_domain::admission::leftover_checkpoints::LeftoverFilter;
 use bonfire_domain::admission::paths::{relative_path, script_of, words};
 use bonfire_domain::spec::{Problem, Program};
+use bonfire_store::credentials::{Filter, Verdict, is_credentials, is_named_by, left_out_note};
 
 use super::archive::{Archive, SubmittedEntry, normalize_path};
 
 /// Names of files and folders that are never stored.
-const PRIVATE: [&str; 3] = [".git", "__pycache__", ".env"];
+const PRIVATE: [&str; 2] = [".git", "__pycache__"];
 /// Maximum number of paths that a note names.
 const LISTED_PATHS_MAX: usize = 5;
 
@@ -24,7 +26,14 @@ pub(super) struct Selection {
 
 /// Removes from an archive the private files, the files that the program's `files` does not list,
 /// and checkpoints that are left over from running the program earlier.
-pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
+///
+/// # Errors
+/// The temporary file cannot be read.
+pub(super) fn select(
+    archive: &mut Archive,
+    program: &Program,
+    filter: &Filter,
+) -> io::Result<Selection> {
     let mut selection = Selection::default();
     let private = find_private(archive);
     archive.files.retain(|path, _| !is_under(&private, path));
@@ -37,7 +46,7 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
         let message = match normalize_path(Path::new(entry)) {
             Err(_) => "must be in the folder of the spec: move the spec up in the archive",
             Ok(path) if is_under(&private, &path) => {
-                "is never stored; list environment variables in secrets:, and install packages with setup:"
+                "is never stored: remove this entry, and install packages with setup:"
             }
             Ok(path) if !contains_path(archive, &path) => {
                 "the archive has no such file or folder beside the spec"
@@ -69,7 +78,9 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
     archive.files.retain(|path, _| is_under(&listed, path));
     unlisted.retain(|path| !contains_path(archive, path));
 
-    let mut old_checkpoints = LeftoverFilter::new(program, listed.into_iter().collect());
+    let listed: Vec<PathBuf> = listed.into_iter().collect();
+    let credentials = remove_credentials(archive, filter, &listed, &mut selection)?;
+    let mut old_checkpoints = LeftoverFilter::new(program, listed);
     archive.files.retain(|path, _| old_checkpoints.keeps(path));
     selection
         .notices
@@ -82,6 +93,13 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
     } else {
         None
     };
+    if let Some(script) = script.as_ref().filter(|it| credentials.contains(*it)) {
+        let text = format!(
+            "{} has credentials: remove them, and use secrets",
+            script.display()
+        );
+        selection.problems.push(Problem::at_path("command", text));
+    }
     for path in unlisted {
         let text = format!(
             "{} is in the archive, but is not stored, because files does not list it",
@@ -103,7 +121,39 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
         selection.problems.push(Problem::at_path("files", message));
     }
 
-    selection
+    Ok(selection)
+}
+
+/// Removes the files and folders with credentials, and returns their paths.
+fn remove_credentials(
+    archive: &mut Archive,
+    filter: &Filter,
+    listed: &[PathBuf],
+    selection: &mut Selection,
+) -> io::Result<BTreeSet<PathBuf>> {
+    let mut found = BTreeSet::new();
+    for path in archive.files.keys() {
+        let is_named = is_named_by(listed, path);
+        if !is_named && let Some(place) = path.ancestors().find(|part| is_credentials(part)) {
+            found.insert(place.to_owned());
+            continue;
+        }
+        match archive.judge(filter, path, is_named)? {
+            Verdict::Send => {}
+            Verdict::LeaveOut => _ = found.insert(path.clone()),
+            Verdict::Refuse(why) => {
+                let text = format!("{} {why}", path.display());
+                selection.problems.push(Problem::at_path("files", text));
+            }
+        }
+    }
+
+    archive.files.retain(|path, _| !is_under(&found, path));
+    if !found.is_empty() {
+        let names: Vec<String> = found.iter().map(|it| it.display().to_string()).collect();
+        selection.notices.notes.push(left_out_note(&names));
+    }
+    Ok(found)
 }
 
 /// Whether an archive has a path, or something below that path. In sort order, the contents of a
@@ -118,9 +168,8 @@ fn is_under(paths: &BTreeSet<PathBuf>, path: &Path) -> bool {
     path.ancestors().any(|part| paths.contains(part))
 }
 
-/// Finds the paths that must not be stored: repositories, caches, secrets, virtual environments,
-/// and data directories with their tokens. They are private because everybody who may read the
-/// fleet can download the files of a program.
+/// Finds the paths that must not be stored: repositories, caches, virtual environments, and data
+/// directories.
 fn find_private(archive: &Archive) -> BTreeSet<PathBuf> {
     let mut private = BTreeSet::new();
     for (path, entry) in &archive.files {

@@ -1,140 +1,215 @@
-//! Warns about variables in `env` that look like secrets, because the values in `env` are stored
-//! with the sweep. Also keeps the values of such variables out of log records.
+//! Recognises secrets in environment variables, by their names and by the forms of their values.
 
 use std::collections::BTreeMap;
 
+use super::token;
 use crate::model::password;
-use crate::spec::{Program, Spec};
 
 /// Words that mark a variable as a secret when they end its name.
 const SECRET_SUFFIXES: &str = "APIKEY AUTH CREDENTIALS CREDS DSN KEY NKEY PASS PAT PW PWD TOKEN";
+/// Those that also end the names of settings, as in `TARGET_KEY=val_loss`.
+const AMBIGUOUS_SUFFIXES: &str = "AUTH KEY PASS";
 /// Words that make an ending in `SECRET_SUFFIXES` harmless when they precede it, as in `EOS_TOKEN`.
 const HARMLESS_QUALIFIERS: &str =
     "BOS CLS EOS MASK PAD SEP UNK CACHE LABEL METRIC PRIMARY PUBLIC SORT";
 /// Substrings that mark a variable as a secret anywhere in its name.
 const SECRET_SUBSTRINGS: &str =
     "ACCESS_KEY API_KEY CONNECTION_STRING PASSPHRASE PASSWD PASSWORD SECRET WEBHOOK";
-/// Substrings that mark a value as a secret: the HTTP header for a token, and the signatures in
-/// Azure and S3 URLs.
-const VALUE_MARKERS: [&str; 3] = ["Bearer ", "&sig=", "-Signature="];
 /// Name endings which show that a variable only says where a secret is.
 const REFERENCE_SUFFIXES: &str = "DIR FILE ID NAME PATH";
-/// Shorter values are not hidden, because ordinary words and numbers might match.
+/// What stands before a secret in a value: a setting of a database, the HTTP header for a token, and
+/// the signatures in Azure and S3 URLs.
+const MARKERS: [&str; 6] = [
+    "password=",
+    "Password=",
+    "PASSWORD=",
+    "Bearer ",
+    "&sig=",
+    "-Signature=",
+];
+const SWITCHES: &str = "true false yes no on off none";
+/// Shorter values are not hidden, because ordinary words might match.
 const HIDDEN_BYTES_MIN: usize = 6;
+/// A shorter number may also be a step or a part of a metric.
+const SECRET_DIGITS_MIN: usize = 12;
+/// A shorter text of lower-case letters may be a word of any file, such as `postgres`.
+const UNUSUAL_LETTERS_MIN: usize = 20;
+const UNUSUAL_BYTES_MIN: usize = 8;
 
-/// Returns a warning for each variable that looks like a secret. If the spec lists a variable
-/// without a value, because the value comes from the user's shell, only the name is judged.
-///
-/// - `is_file`: whether a value is the path of a file, and so only says where a secret is. Only a
-///   client can know that.
-pub fn secret_warnings(program: &Program, is_file: fn(&str) -> bool) -> Vec<String> {
-    let written = program
-        .env
-        .keys()
-        .filter(|name| !program.env_names.contains(name));
-    let names = program.env_names.iter().chain(written);
-    let value = |name: &String| program.env.get(name).map(String::as_str);
-    let secrets = names.filter(|name| is_secret(name, value(name), is_file));
-    let warning = |name| {
-        format!(
-            "env: {name} looks like a secret, and its value would be stored with the sweep, where all readers of the fleet see it; write secrets: [{name}] instead, and set it in the environment of the workers"
-        )
-    };
-    secrets.map(warning).collect()
+/// The secret parts of a variable: all lines of its value if its name shows a secret, and any
+/// password, token or signature in the value.
+pub fn secrets_in<'a>(name: &str, value: &'a str) -> Vec<&'a str> {
+    let mut parts = Vec::new();
+    if is_secret_by_name(&name.to_ascii_uppercase(), value) {
+        parts.extend(value.lines().map(str::trim));
+    }
+    parts.extend(marked_secrets(value));
+    parts.retain(|part| !part.is_empty());
+    parts
 }
 
-/// The values of the variables whose names look like those of secrets, line by line and longest
-/// first. For `is_file`, see [`secret_warnings`].
-pub fn secret_values(
-    variables: &BTreeMap<String, String>,
-    is_file: fn(&str) -> bool,
-) -> Vec<String> {
+/// The passwords, tokens and signatures in a text that show by their place what they are.
+pub(super) fn marked_secrets(text: &str) -> Vec<&str> {
+    let is_end = |c: char| c.is_whitespace() || "&;'\"".contains(c);
+    let mut parts: Vec<&str> = text.split_whitespace().filter_map(password::of).collect();
+    for marker in MARKERS {
+        for (at, _) in text.match_indices(marker) {
+            let rest = text[at + marker.len()..].trim_start_matches(['\'', '"']);
+            parts.extend(rest.split(is_end).next());
+        }
+    }
+    parts
+}
+
+/// Hides the tokens of fleets, and what [`marked_secrets`] finds, in a program's output. Unlike
+/// [`super::Secrets::hide_in`], it leaves digests and the other parts of URLs alone.
+pub fn hide_marked(text: &mut String) {
+    for place in token::candidates(text.as_bytes()).into_iter().rev() {
+        if token::has_checksum(text[place.clone()].as_bytes()) {
+            text.replace_range(place, "***");
+        }
+    }
+    if text.contains('@') && text.contains("://") {
+        *text = password::hide_in(text);
+    }
+    if MARKERS.iter().any(|marker| text.contains(marker)) {
+        let found = marked_secrets(text)
+            .into_iter()
+            .filter(|it| can_be_hidden(it));
+        let found: Vec<String> = found.map(str::to_owned).collect();
+        hide_values(text, &found);
+    }
+}
+
+/// The secrets in variables that are long enough to be hidden in a log, longest first.
+pub fn secret_values(variables: &BTreeMap<String, String>) -> Vec<String> {
     let mut values: Vec<String> = variables
         .iter()
-        .filter(|(name, value)| is_name_of_secret(&name.to_ascii_uppercase()) && !is_file(value))
-        .flat_map(|(_, value)| value.lines())
-        .map(|line| line.trim().to_owned())
-        .filter(|line| line.len() >= HIDDEN_BYTES_MIN)
+        .flat_map(|(name, value)| secrets_in(name, value))
+        .filter(|part| can_be_hidden(part))
+        .map(str::to_owned)
         .collect();
     values.sort_by_key(|value| std::cmp::Reverse(value.len()));
     values
 }
 
-pub fn hide_values(text: &mut String, values: &[String]) {
+pub(super) fn can_be_hidden(secret: &str) -> bool {
+    secret.len() >= HIDDEN_BYTES_MIN && !is_short_number(secret)
+}
+
+/// Whether a file with this text cannot have it by chance.
+pub fn is_unusual(secret: &str) -> bool {
+    let is_word =
+        secret.len() < UNUSUAL_LETTERS_MIN && secret.bytes().all(|b| b.is_ascii_lowercase());
+    secret.len() >= UNUSUAL_BYTES_MIN && !is_word && !is_short_number(secret)
+}
+
+fn is_short_number(text: &str) -> bool {
+    text.len() < SECRET_DIGITS_MIN && text.bytes().all(|b| b.is_ascii_digit() || b == b'.')
+}
+
+pub fn hide_values(text: &mut String, values: &[impl AsRef<str>]) {
     for value in values {
-        if text.contains(value) {
-            *text = text.replace(value, "***");
+        if text.contains(value.as_ref()) {
+            *text = text.replace(value.as_ref(), "***");
         }
     }
 }
 
-/// Hides the secrets in a spec's `env` and shell, in a text that may quote the program. Older
-/// workers do not hide these themselves.
-pub fn hide_secrets_of(spec: &Spec, text: &str) -> String {
-    let mut text = text.to_owned();
-    if let Some(program) = &spec.program {
-        let shell = program.here.iter().map(|here| &here.shell);
-        for variables in shell.chain([&program.env]) {
-            hide_values(&mut text, &secret_values(variables, |_| false));
-        }
-    }
-    text
+/// The value of a variable as documents show it.
+pub fn shown_value(name: &str, value: &str) -> String {
+    let mut shown = value.to_owned();
+    hide_values(&mut shown, &secrets_in(name, value));
+    shown
 }
 
-/// - `value`: `None` if the variable is not set.
-fn is_secret(name: &str, value: Option<&str>, is_file: fn(&str) -> bool) -> bool {
-    match value {
-        Some(value) if password::hide_in(value) != value => true,
-        Some(value) if VALUE_MARKERS.iter().any(|marker| value.contains(marker)) => true,
-        Some(value) if value.is_empty() || is_file(value) => false,
-        _ => is_name_of_secret(&name.to_ascii_uppercase()),
-    }
-}
-
-fn is_name_of_secret(name: &str) -> bool {
+/// - `name`: in upper case.
+fn is_secret_by_name(name: &str, value: &str) -> bool {
     let mut words = name.rsplit('_');
-    let last = words.next();
-    let second_last = words.next();
-    let is_in = |list: &str, word: Option<&str>| list.split(' ').any(|entry| Some(entry) == word);
-    let has_secret_suffix =
-        is_in(SECRET_SUFFIXES, last) && !is_in(HARMLESS_QUALIFIERS, second_last) && name != "PWD";
-    let has_secret_substring = SECRET_SUBSTRINGS.split(' ').any(|part| name.contains(part));
-    has_secret_suffix || (has_secret_substring && !is_in(REFERENCE_SUFFIXES, last))
+    let last = words.next().unwrap_or_default();
+    let second_last = words.next().unwrap_or_default();
+    let is_plain = |c: char| c.is_ascii_lowercase() || "_./".contains(c);
+
+    let has_secret_suffix = is_in(SECRET_SUFFIXES, last)
+        && !is_in(HARMLESS_QUALIFIERS, second_last)
+        && name != "PWD"
+        && !(is_in(AMBIGUOUS_SUFFIXES, last) && value.chars().all(is_plain));
+    let has_secret_substring = SECRET_SUBSTRINGS.split(' ').any(|part| name.contains(part))
+        && !is_in(REFERENCE_SUFFIXES, last);
+    (has_secret_suffix || has_secret_substring) && !is_setting(value)
+}
+
+/// Whether a value is a switch, a small count, a special token of a tokenizer, or a path.
+fn is_setting(value: &str) -> bool {
+    let is_count = value.len() < HIDDEN_BYTES_MIN && is_short_number(value);
+    let is_special_token = (value.starts_with('<') && value.ends_with('>'))
+        || (value.starts_with('[') && value.ends_with(']') && !value.contains('"'));
+    // A key in Base64 may begin with a slash, but has no dots, and has upper-case letters.
+    let is_path = value.starts_with(['/', '.', '~'])
+        && value.contains('/')
+        && (value.contains('.') || !value.contains(|c: char| c.is_ascii_uppercase() || c == '+'));
+    let is_file = value.ends_with(".json") || value.ends_with(".pem");
+
+    is_in(SWITCHES, &value.to_ascii_lowercase())
+        || is_count
+        || is_special_token
+        || is_path
+        || is_file
+}
+
+fn is_in(list: &str, word: &str) -> bool {
+    list.split(' ').any(|entry| entry == word)
 }
 
 #[cfg(test)]
 mod tests {
-    fn is_secret(name: &str, value: Option<&str>) -> bool {
-        super::is_secret(name, value, |value| value == "/bin/sh")
-    }
+    use super::*;
 
     #[test]
     fn names_show_secrets() {
         let secrets = "HF_TOKEN token WANDB_API_KEY OPENAI_API_KEY_2 PGPASSWORD MYSQL_PWD NATS_NKEY AWS_SECRET_ACCESS_KEY \
-                       CLIENT_SECRET DB_PW SENTRY_DSN SLACK_WEBHOOK_URL AZURE_STORAGE_CONNECTION_STRING";
+                       CLIENT_SECRET DB_PW SENTRY_DSN SLACK_WEBHOOK_URL AZURE_STORAGE_CONNECTION_STRING MY_KEY";
         for name in secrets.split(' ') {
-            assert!(is_secret(name, None), "{name}");
+            assert_eq!(shown_value(name, "k7"), "***", "{name}");
         }
         let others = "TOKENIZERS_PARALLELISM MAX_TOKENS EOS_TOKEN PUBLIC_KEY KEY_COLUMN MONKEY PWD DATA_DIR BONFIRE_TOKEN_FILE \
                       PASSWORD_FILE AWS_ACCESS_KEY_ID";
         for name in others.split(' ') {
-            assert!(!is_secret(name, Some("a")), "{name}");
+            assert_eq!(shown_value(name, "k7"), "k7", "{name}");
         }
     }
 
     #[test]
-    fn values_count_more_than_names() {
+    fn values_show_secrets() {
         for (name, value, expected) in [
-            ("DATABASE_URL", "postgres://ann:pw@db/shop", true),
-            ("DATABASE_URL", "host=db password=pw", true),
-            ("DATABASE_URL", "postgres://ann@db:5432/shop", false),
-            ("GOOGLE_APPLICATION_CREDENTIALS", "/bin/sh", false),
-            ("AWS_SECRET_ACCESS_KEY", "/k7/no+file", true),
-            ("OTEL_HEADERS", "Authorization=Bearer k", true),
-            ("DATA_URL", "https://store/a?sv=1&sig=k", true),
-            ("HF_TOKEN", "", false),
+            ("DB", "postgres://ann:pw@db/a", "postgres://ann:***@db/a"),
+            ("DB", "host=db password=pw", "host=db password=***"),
+            ("AWS_SECRET_ACCESS_KEY", "/k7/no+file", "***"),
+            (
+                "HEADERS",
+                "Authorization=Bearer k",
+                "Authorization=Bearer ***",
+            ),
+            ("DATA", "https://a/b?sv=1&sig=k", "https://a/b?sv=1&sig=***"),
         ] {
-            assert_eq!(is_secret(name, Some(value)), expected, "{name}={value}");
+            assert_eq!(shown_value(name, value), expected);
+        }
+    }
+
+    #[test]
+    fn settings_with_the_names_of_secrets_are_no_secrets() {
+        for (name, value) in [
+            ("DATABASE_URL", "postgres://ann@db:5432/shop"),
+            ("GOOGLE_APPLICATION_CREDENTIALS", "/home/Ann/key.json"),
+            ("DB_PASSWORD", "/run/secrets/db"),
+            ("HF_TOKEN", ""),
+            ("HF_HUB_DISABLE_IMPLICIT_TOKEN", "1"),
+            ("USE_AUTH", "True"),
+            ("START_TOKEN", "<|im_start|>"),
+            ("TARGET_KEY", "val_loss"),
+            ("S3_KEY", "data/train.csv"),
+        ] {
+            assert_eq!(shown_value(name, value), value, "{name}");
         }
     }
 }
