@@ -9,8 +9,6 @@
 mod links;
 mod manifest;
 
-use std::path::Path;
-
 use serde::{Deserialize, Serialize};
 
 pub use self::links::{Links, follow_links, link_target};
@@ -34,20 +32,6 @@ pub const WEIGHTS: &[&str] = &[
     "pt", "pth", "ckpt", "safetensors", "bin", "distcp", "onnx", "gguf", "h5", "keras", "pb", "msgpack", "mpk", "bpk", "pkl", "joblib",
     "ubj", "cbm", "model", "weights",
 ];
-
-/// The path suffixes at which common tools keep keys, tokens and passwords.
-#[rustfmt::skip]
-const CREDENTIALS: &[&str] = &[
-    ".ssh", "id_rsa", "id_dsa", "id_ecdsa", "id_ed25519", ".gnupg", ".netrc", ".env", ".git-credentials", ".config/git/credentials",
-    ".config/gh/hosts.yml", ".aws", ".azure", ".config/gcloud", ".boto", ".s3cfg", "rclone.conf", ".kube", ".docker/config.json",
-    ".config/containers/auth.json", ".pypirc", ".cargo/credentials", ".cargo/credentials.toml", ".pgpass", ".my.cnf", ".vault-token",
-    ".databrickscfg", ".kaggle", "kaggle.json", ".huggingface/token", "huggingface/token", "huggingface/stored_tokens",
-];
-
-/// Whether a file or folder is a well-known place of credentials.
-pub fn is_credentials(path: &Path) -> bool {
-    CREDENTIALS.iter().any(|end| path.ends_with(end))
-}
 
 /// Whether `path` is `folder`, or is below that folder.
 pub fn is_within(path: &str, folder: &str) -> bool {

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bonfire_domain::Digest;
 use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::model::outputs::Writer;
+use bonfire_domain::model::secrets::{is_unusual, submitted_secrets};
 use bonfire_domain::spec::{Program, Spec};
 
 use super::Loader;
@@ -81,6 +82,8 @@ impl Loader {
             record.limits_checkpoint_files = spec.limits_checkpoint_files();
         }
         record.is_in_place = program.here.is_some();
+        record.submitted_secrets = submitted_secrets(program);
+        record.submitted_secrets.retain(|secret| is_unusual(secret));
         let folder = AttemptFolders::new(&path, record);
         LockedTrialFolder { folder, lock }.prepare().await
     }

@@ -7,8 +7,9 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::model::outputs::{Writer, is_within};
@@ -58,6 +59,9 @@ pub struct OutputRecord {
     pub secrets: Vec<String>,
     /// A digest of the values of the secrets.
     pub secret_values: String,
+    /// The secrets that the program has got from its user's shell. Unlike `secrets`, a restarted
+    /// worker could not find these again.
+    pub submitted_secrets: Vec<String>,
     pub has_failed: bool,
     /// Whether some checkpoints may not have reached the fleet. True until the attempt has ended
     /// cleanly.
@@ -179,7 +183,12 @@ impl AttemptFolders {
 
     pub fn write_record(&self) -> io::Result<()> {
         let partial_file = self.record_file.with_extension("part");
-        let written = fs::write(&partial_file, serde_json::to_vec(&self.record)?)
+        let text = serde_json::to_vec(&self.record)?;
+        let mut options = fs::File::options();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let written = options
+            .open(&partial_file)
+            .and_then(|mut file| file.write_all(&text))
             .and_then(|()| fs::rename(&partial_file, &self.record_file));
         written.inspect_err(|_| drop(fs::remove_file(&partial_file)))
     }

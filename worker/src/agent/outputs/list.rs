@@ -6,11 +6,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use bonfire_domain::model::outputs::{Links, RankPart, UNSTORED, is_credentials, link_target};
+use bonfire_domain::model::outputs::{Links, RankPart, UNSTORED, link_target};
 use bonfire_runtime::protocol::spool::{
     CHUNKS_PREFIX, FURTHER_RIVALS, HOME, Listing, RIVAL, SAVES, SHARDS, Version, checkpoint_names,
     checkpoint_sources, final_versions, guest_lock, saved_files, sent_files, stamp_of, work_folder,
 };
+use bonfire_store::credentials::is_credentials;
 
 use super::folder::AttemptFolders;
 

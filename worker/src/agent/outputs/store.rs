@@ -244,8 +244,14 @@ impl FolderStoreTask<'_> {
         let uploader = OutputUploader {
             fetcher: self.outputs.fetcher.clone(),
             prefix: self.prefix(),
-            secrets: (digest_of_secrets(&record.secrets) == record.secret_values)
-                .then(|| secrets_of(&record.secrets).into()),
+            secrets: (digest_of_secrets(&record.secrets) == record.secret_values).then(|| {
+                [
+                    secrets_of(&record.secrets),
+                    record.submitted_secrets.clone(),
+                ]
+                .concat()
+                .into()
+            }),
             blob_bytes_max: policy.blob_bytes_max,
         };
 
