@@ -27,6 +27,8 @@ fn worker(fleet: &Fleet, flags: &[&str], variables: &[(&str, &str)]) -> Child {
     let mut command = fleet.command([&["worker", "--coordinator", &address], flags].concat());
     command.env("LD_LIBRARY_PATH", fleet.dir.path());
     command.env_remove("CUDA_VISIBLE_DEVICES");
+    // The fleets of other tests have GPUs with the same UUIDs.
+    command.env("BONFIRE_GPU_USED_PERCENT", "100");
     command
         .envs(variables.iter().copied())
         .stderr(Stdio::null());

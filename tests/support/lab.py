@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -31,6 +32,11 @@ check; eval "$2"; check
 
 
 class Lab(Fleet):
+    def __init__(self, data: Path) -> None:
+        super().__init__(data)
+        # Part of the UUIDs. Fleets keep off each other's GPUs, so tests that run at once must not have the same ones.
+        self.site = uuid.uuid4().hex[:8]
+
     def fault(self, machine: str, name: str) -> Path:
         """The file of a fault of the stand-in, or `unmounted`."""
         (self.folder / machine).mkdir(exist_ok=True)
@@ -38,7 +44,7 @@ class Lab(Fleet):
 
     def start(self, machine: str, gpus: int, *flags: str, before: str = "", slots: int = 2, **variables: str) -> None:
         """Starts a worker, and waits until it is listed. `before`: commands for its shell."""
-        variables.setdefault("STAND_IN_MACHINE", machine)
+        variables["STAND_IN_MACHINE"] = f"{variables.get('STAND_IN_MACHINE', machine)}-{self.site}"
         variables |= {"LD_LIBRARY_PATH": str(self.folder), "STAND_IN_GPUS": ",".join(["80"] * gpus)}
         variables |= {"STAND_IN_FAULTS": str(self.fault(machine, "")), "BONFIRE_TOKEN": self.token}
         inherited = {name: value for name, value in os.environ.items() if name != "CUDA_VISIBLE_DEVICES"}

@@ -36,7 +36,7 @@ class Team(Fleet):
             self.set_load(name, number, load)
         variables = {"LD_LIBRARY_PATH": str(self.folder), "STAND_IN_GPUS": ",".join(["80"] * len(loads))}
         variables |= {"STAND_IN_FAULTS": str(self.folder / f"{name}-faults"), "PATH": os.environ["PATH"]}
-        variables["STAND_IN_MACHINE"] = name
+        variables["STAND_IN_MACHINE"] = f"{name}-{os.getpid()}"  # other tests have other GPUs
         words = self.worker_words(self.folder / name, self.address, name=name)
         words.remove("--gpus=none")
         process = self.spawn(name, *words, f"--labels=name={name}", environment=variables)

@@ -13,6 +13,7 @@ mod nvrtc;
 mod probe;
 mod task;
 mod toolkit;
+mod use_marks;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -32,6 +33,7 @@ pub use install::{CudaStatus, InstallReport, install_nvrtc};
 pub use monitor::{DriverAnswer, GpuMonitor, Reading};
 pub use nvidia::library::reload as reload_library;
 pub use task::{TASK_ARGUMENT, task_main};
+pub use use_marks::UseMarks;
 
 const CUDA_VISIBLE: &str = "CUDA_VISIBLE_DEVICES";
 const ROCR_VISIBLE: &str = "ROCR_VISIBLE_DEVICES";

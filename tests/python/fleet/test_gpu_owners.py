@@ -53,11 +53,36 @@ def test_only_workers_that_name_a_gpu_share_it(lab):
     assert [offered(lab, worker) for worker in flags] == [["cuda:0"], ["cuda:0"], ["cuda:1"], ["cuda:0"]]
 
 
-def test_another_fleet_has_the_same_gpus(lab, tmp_path_factory):
-    lab.start("first", 1, **ON_ONE_MACHINE)
+def test_another_fleet_has_the_same_gpus_but_takes_a_used_one_last(lab, tmp_path_factory):
+    end = lab.folder / "end"
+    work = f"until [ -e {end} ]; do sleep 0.1; done"
+    lab.start("first", 2, **ON_ONE_MACHINE)
     with open_lab(tmp_path_factory.mktemp("other")) as other:
-        other.start("second", 1, **ON_ONE_MACHINE)
-        assert offered(other, "second") == ["cuda:0"]
+        other.site = lab.site
+        other.start("second", 2, **ON_ONE_MACHINE)
+        assert offered(other, "second") == ["cuda:0", "cuda:1"]
+        lab.submit("one", work)
+        other.submit("two", work)
+        wait_until(lambda: lab.starts("one") and other.starts("two"), details=lambda: lab.logs() + other.logs())
+        assert {start.split()[1] for start in lab.starts("one") + other.starts("two")} == {"GPU-0a", "GPU-1a"}
+        wait_until(lambda: "another fleet" in str(other.set_aside("second")))
+
+        end.touch()
+        other.submit("both", resources={"gpu": 2})
+        assert other.complete("both") == ["second GPU-0a,GPU-1a"]
+        lab.wait_for("first", {})
+
+
+@pytest.mark.parametrize("gpus, variables", [(1, {}), (2, {"BONFIRE_GPU_USED_PERCENT": "100"})])
+def test_two_fleets_share_the_only_gpu_or_on_purpose(lab, tmp_path_factory, gpus, variables):
+    lab.start("first", gpus, **ON_ONE_MACHINE)
+    lab.submit("one", "exec sleep 600")
+    wait_until(lambda: lab.starts("one"))
+    with open_lab(tmp_path_factory.mktemp("other")) as other:
+        other.site = lab.site
+        other.start("second", gpus, **ON_ONE_MACHINE, **variables)
+        other.submit("two")
+        assert lab.starts("one") == ["first GPU-0a"] and other.complete("two") == ["second GPU-0a"]
 
 
 def test_a_gpu_with_a_foreign_process_is_not_free_but_takes_trials(lab):

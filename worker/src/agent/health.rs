@@ -24,12 +24,13 @@ use self::gpu::{GpuOccupancy, decide_health_condition, used_percent_max};
 use self::shared_memory::{CROWDED, SharedMemory};
 use super::error::WorkerError;
 use crate::config::WorkerConfig;
-use crate::gpus::{DiscoveredGpus, GpuMonitor, reload_library};
+use crate::gpus::{DiscoveredGpus, GpuMonitor, UseMarks, reload_library};
 
 /// Time between two readings of a GPU whose memory is being released.
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const DRIVER_IS_BACK: &str =
     "the driver works now; the worker offers its GPUs as soon as it runs no trial";
+const USED_BY_OTHERS: &str = "a trial of another fleet on this machine uses it";
 
 /// The health of this worker. Only the `async` methods wait for a driver or a process.
 pub(super) struct Health {
@@ -41,6 +42,7 @@ pub(super) struct Health {
     occupancy: Mutex<BTreeMap<String, GpuOccupancy>>,
     /// The percentage of a GPU's memory that other processes may use.
     used_percent_max: u64,
+    marks: Mutex<UseMarks>,
     driver: Arc<Mutex<Driver>>,
     /// Set only if `/dev/shm` belongs to this worker alone, as in its own pod.
     shared_memory: Option<Mutex<SharedMemory>>,
@@ -80,10 +82,13 @@ impl Health {
         let devices = discovery.gpus.iter().map(|gpu| gpu.device.clone());
         let watch = |folder| Mutex::new(SharedMemory::new(folder, machine::memory() / 4));
         let (engine, engine_task) = EngineWatch::start(spool);
+        let used_percent_max = used_percent_max();
+        let shares_all = used_percent_max == 100;
         Ok(Health {
             shared_memory: machine::pod::own_shared_memory().map(watch),
             engine,
-            used_percent_max: used_percent_max(),
+            used_percent_max,
+            marks: Mutex::new(UseMarks::new(&config.gpus, &discovery.gpus, shares_all)),
             monitor: GpuMonitor::start(&discovery.gpus).map_err(WorkerError::Start)?,
             check: Check::start(&config.check, spool),
             occupancy: Mutex::new(
@@ -122,6 +127,7 @@ impl Health {
             })
             .collect();
 
+        lock(&self.marks).renew();
         let devices: Vec<String> = lock(&self.occupancy).keys().cloned().collect();
         for device in devices {
             if let Some((kind, text)) = self.gpu_condition(&device) {
@@ -139,6 +145,21 @@ impl Health {
     /// know yet.
     pub fn has_more_gpus(&self) -> bool {
         lock(&self.driver).has_more_gpus
+    }
+
+    /// Keeps the other fleets of this machine off the GPUs of an attempt, until
+    /// [`Health::keep_gpus`] frees them.
+    ///
+    /// # Errors
+    /// The reason why the attempt must not start.
+    pub fn take_gpus(&self, devices: &[String]) -> Result<(), String> {
+        let taken = lock(&self.marks).take(devices);
+        taken.map_err(|device| format!("{device}: {USED_BY_OTHERS}"))
+    }
+
+    /// Leaves the GPUs without an attempt to the other fleets of this machine.
+    pub fn keep_gpus(&self, has_attempt: impl Fn(&String) -> bool) {
+        lock(&self.marks).retain(has_attempt);
     }
 
     /// Records which GPUs this worker is using.
@@ -252,7 +273,10 @@ impl Health {
     fn gpu_condition(&self, device: &str) -> Option<(HealthConditionKind, String)> {
         let occupancy = *lock(&self.occupancy).get(device)?;
         let answer = self.monitor.answer(device);
-        decide_health_condition(answer.as_ref(), occupancy, self.used_percent_max)
+        decide_health_condition(answer.as_ref(), occupancy, self.used_percent_max).or_else(|| {
+            let is_left = lock(&self.marks).is_left_to_others(device);
+            is_left.then(|| (HealthConditionKind::Occupied, USED_BY_OTHERS.to_owned()))
+        })
     }
 }
 

@@ -213,6 +213,10 @@ impl SlotSupervisors {
         tracing::debug!("an attempt loads its files");
         let task = async move {
             let load = async {
+                // Loading may take minutes, in which another fleet would find the GPUs free.
+                let take_gpus = || async { health.take_gpus(&devices) };
+                allow_start(take_gpus, &reports, id, consecutive_hand_backs).await?;
+
                 // The container engine is checked first, because the image may be a large download.
                 let engine = if spec.has_image() {
                     Some(

@@ -130,15 +130,15 @@ fn bind_claim(prefix: &str, may_share: bool) -> io::Result<UnixDatagram> {
     }
 }
 
-fn bind(prefix: &str, part: &str) -> io::Result<UnixDatagram> {
+pub(super) fn bind(prefix: &str, part: &str) -> io::Result<UnixDatagram> {
     UnixDatagram::bind_addr(&address(prefix, part)?)
 }
 
-fn is_in_use(error: &io::Error) -> bool {
+pub(super) fn is_in_use(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::AddrInUse
 }
 
-fn is_bound(prefix: &str, part: &str) -> bool {
+pub(super) fn is_bound(prefix: &str, part: &str) -> bool {
     let connect = || UnixDatagram::unbound()?.connect_addr(&address(prefix, part)?);
     connect().is_ok()
 }

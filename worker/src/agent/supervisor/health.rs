@@ -84,6 +84,12 @@ impl SlotSupervisors {
                 .any(|supervisor| supervisor.runs_on(device))
         };
         self.health.note_use(is_used);
+
+        let has_attempt = |device: &String| {
+            self.attempts()
+                .any(|attempt| attempt.end.is_none() && attempt.devices.contains(device))
+        };
+        self.health.keep_gpus(has_attempt);
     }
 
     /// Starts the health check if the attempt has failed.
