@@ -202,10 +202,7 @@ impl Drop for Coordinators {
 
 /// Adds a small command to the log: it pauses a paused sweep. The refusal comes from the log, too.
 async fn change(fleet: &Fleet, sweep: &str) -> bool {
-    let control = ControlSweep {
-        sweep: sweep.to_owned(),
-        action: SweepAction::Pause,
-    };
+    let control = ControlSweep::new(sweep, SweepAction::Pause);
     let answer = fleet.control_sweep(control).await;
     matches!(answer, Ok(_) | Err(ClientError::Rejected(_)))
 }

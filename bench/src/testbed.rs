@@ -190,10 +190,7 @@ impl TestBed {
     /// # Errors
     /// There is no such sweep.
     pub fn cancel(&self, name: &str) -> anyhow::Result<()> {
-        let control = ControlSweep {
-            sweep: name.to_owned(),
-            action: SweepAction::Cancel { save: false },
-        };
+        let control = ControlSweep::new(name, SweepAction::Cancel { save: false });
         self.wait(self.fleet.control_sweep(control)).map(|_| ())
     }
 

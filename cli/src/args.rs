@@ -44,8 +44,8 @@ pub use serve::{Coordinator, CoordinatorCommand, Slots, Up, Worker, WorkerComman
 pub use sim::{Sim, Trace};
 pub use spec::{PlanArgs, SpecArgs, WorkArgs};
 pub use sweep::{
-    Cancel, EditSweep, ExportFormat, ExportSweep, ImportanceArgs, ListSweeps, PlotSweep,
-    RetrySweep, SortSweeps, Submit, Suggest, SweepCommand, Top,
+    Cancel, DeleteSweep, EditSweep, ExportFormat, ExportSweep, ImportanceArgs, ListSweeps,
+    PlotSweep, RetrySweep, SortSweeps, Submit, Suggest, SweepCommand, Top,
 };
 pub use token::{TokenCommand, TokenRole};
 pub use trial::{

@@ -39,7 +39,6 @@ use bonfire_domain::model::origin::GitRevision;
 use bonfire_domain::spec::DEPLOYMENT_TAG;
 use bonfire_domain::view::{SweepDocument, SweepRow, SweepStatus, TrialRow, TrialStatus};
 use bonfire_proto::wire::{Action, Change, ControlSweep};
-use serde_json::json;
 
 use crate::args::{Cancel, Global, ListSweeps, LocalArgs, SortSweeps, SweepCommand, Top};
 use crate::connect::{IfMissing, Link, RESTART};
@@ -80,10 +79,8 @@ pub async fn run(global: &Global, command: &SweepCommand) -> Outcome {
                 control(global, sweep, SweepAction::Cancel { save: args.save }).await
             }
         }
-        SweepCommand::Delete(args) if args.pipeline => {
-            cancel::delete_pipeline(global, &args.sweep).await
-        }
-        SweepCommand::Delete(args) => control(global, &args.sweep, SweepAction::Delete).await,
+        SweepCommand::Delete(args) if args.pipeline => cancel::delete_pipeline(global, args).await,
+        SweepCommand::Delete(args) => cancel::delete(global, args).await,
         SweepCommand::Export(args) => export::sweep(global, args).await,
         SweepCommand::Send(args) => send::run(global, &args.sweep).await,
         SweepCommand::Plot(args) => plot::sweep(global, args).await,
@@ -363,7 +360,6 @@ async fn watch(global: &Global, selector: &str) -> Outcome {
 }
 
 async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcome {
-    let deletes = action == SweepAction::Delete;
     let cancels = matches!(action, SweepAction::Cancel { .. });
     let link = Link::open(global, IfMissing::Fail).await?;
     let is_local = link.local().is_some();
@@ -372,33 +368,15 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
     let deployment = row.tags.get(DEPLOYMENT_TAG);
     let losses = match action {
         SweepAction::Pause => losses_of_pause(&link.fleet, sweep).await,
-        SweepAction::Delete => send::losses_of_deletion(&link, sweep).await,
         _ => Vec::new(),
     };
 
     let name = documents::control(&link.fleet, sweep, action)
         .await
-        .map_err(|error| {
-            let failure = Error::from(error).context(sweep);
-            let command = match deployment {
-                Some(deployment) => format!("bonfire deployment delete {deployment}"),
-                None => format!("bonfire sweep cancel {sweep}"),
-            };
-            if deletes && row.state.is_open() {
-                failure.hint(format!("{command}{}", link.flags()))
-            } else {
-                failure
-            }
-        })?;
-
+        .map_err(|error| Error::from(error).context(sweep))?;
     losses
         .iter()
         .for_each(|loss| crate::output::warn_always(loss));
-    if deletes {
-        forget_deleted(&link, &name);
-        let document = json!({ "sweep": name, "deleted": true });
-        return print_result(&document, || format!("{name} is deleted"));
-    }
 
     if is_local && cancels {
         // The coordinator ends with this command. If the sweep ends before that, the next command
@@ -446,14 +424,6 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
     Ok(Exit::Done)
 }
 
-/// Removes what this machine still has of a deleted sweep.
-fn forget_deleted(link: &Link, sweep: &str) {
-    if let Some(local) = link.local() {
-        crate::connect::local::remove_outputs(local.data(), sweep);
-    }
-    link.set_pool_file(sweep, None);
-}
-
 /// Returns when a sweep has ended, or if trials are running on workers that are not connected.
 async fn wait_for_end(link: &Link, name: &str) -> Result<(), Error> {
     let mut watch = link.fleet.watch(&documents::summary_path(name)).await?;
@@ -494,10 +464,7 @@ async fn resume(global: &Global, selector: &str, local: LocalArgs) -> Outcome {
             let name = &row.sweep;
             let change = Change {
                 settings: Vec::new(),
-                action: Action::Sweep(ControlSweep {
-                    sweep: name.clone(),
-                    action: SweepAction::Resume,
-                }),
+                action: Action::Sweep(ControlSweep::new(name, SweepAction::Resume)),
             };
             let changed = edit::send_with(&front.link, name, change).await?;
             validate::show_warnings(&changed.warnings);

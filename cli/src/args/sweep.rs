@@ -241,6 +241,9 @@ pub struct DeleteSweep {
     /// pipeline's file instead of a sweep, all your runs of that file
     #[arg(long)]
     pub pipeline: bool,
+    /// Delete it even if the MLflow server lacks some of its results
+    #[arg(long)]
+    pub force: bool,
 }
 
 #[derive(Clone, Debug, Args)]

@@ -1,15 +1,19 @@
-//! Cancels or deletes several sweeps: those of a user, or those of a pipeline.
+//! Deletes sweeps, and cancels several at once: those of a user, or those of a pipeline.
 
 use std::path::Path;
 
-use bonfire_client::sweep::members;
+use bonfire_client::sweep::{members, own};
 use bonfire_client::{Error, documents};
 use bonfire_domain::messages::command::SweepAction;
+use bonfire_domain::spec::DEPLOYMENT_TAG;
 use bonfire_domain::view::SweepRow;
+use bonfire_proto::wire::ControlSweep;
 use serde_json::json;
 
-use super::{CANCELLED_MAX, forget_deleted, wait_for_end};
-use crate::args::Global;
+use super::send::server_without_results;
+use super::{CANCELLED_MAX, wait_for_end};
+use crate::args::{DeleteSweep, Global};
+use crate::connect::local::remove_outputs;
 use crate::connect::{IfMissing, Link};
 use crate::dataset::remove::rows_of_steps;
 use crate::output::errors::Outcome;
@@ -53,25 +57,54 @@ pub async fn pipeline(global: &Global, selector: &str, save: bool) -> Outcome {
     print_cancelled(&names, "all steps of the pipeline have ended")
 }
 
+/// `sweep delete`.
+///
+/// # Errors
+/// The sweep has not ended, something needs it, or the MLflow server lacks some of its results.
+pub async fn delete(global: &Global, args: &DeleteSweep) -> Outcome {
+    let link = Link::open(global, IfMissing::Fail).await?;
+    let row = own::find_sweep(&link.fleet, &args.sweep).await?;
+    let sweep = &row.sweep;
+    if !args.force && !row.state.is_open() {
+        // The coordinator refuses if the wait was in vain.
+        server_without_results(&link, sweep).await;
+    }
+
+    delete_sweep(&link, sweep, args.force)
+        .await
+        .map_err(|failure| {
+            if !row.state.is_open() {
+                return failure;
+            }
+            let command = match row.tags.get(DEPLOYMENT_TAG) {
+                Some(deployment) => format!("bonfire deployment delete {deployment}"),
+                None => format!("bonfire sweep cancel {sweep}"),
+            };
+            failure.hint(format!("{command}{}", link.flags()))
+        })?;
+
+    let document = json!({ "sweep": sweep, "deleted": true });
+    print_result(&document, || format!("{sweep} is deleted"))
+}
+
 /// `sweep delete --pipeline`. Also deletes the steps that have not started, and the imported rows.
 ///
 /// # Errors
-/// A step is still running, or another sweep needs a step. Nothing is deleted then.
-pub async fn delete_pipeline(global: &Global, selector: &str) -> Outcome {
+/// A step is still running, another sweep needs a step, or the MLflow server lacks results of one.
+/// Nothing is deleted then.
+pub async fn delete_pipeline(global: &Global, args: &DeleteSweep) -> Outcome {
+    let selector = &args.sweep;
     let link = Link::open(global, IfMissing::Fail).await?;
     let rows = sweeps_of_pipeline(&link, selector).await?;
     check_deletable(&link, &rows, selector)?;
+    if !args.force {
+        check_sent(&link, &rows).await?;
+    }
 
     let names: Vec<String> = rows.iter().map(|row| row.sweep.clone()).collect();
     cancel_all(&link, rows, false).await?;
     for name in names.iter().rev() {
-        let losses = super::send::losses_of_deletion(&link, name).await;
-        let deleted = documents::control(&link.fleet, name, SweepAction::Delete).await;
-        deleted.map_err(|error| Error::from(error).context(name))?;
-        losses
-            .iter()
-            .for_each(|loss| crate::output::warn_always(loss));
-        forget_deleted(&link, name);
+        delete_sweep(&link, name, args.force).await?;
     }
 
     let datasets = rows_of_steps(&link, &names).await?;
@@ -118,6 +151,39 @@ fn check_deletable(link: &Link, rows: &[SweepRow], selector: &str) -> Result<(),
             )));
         }
     }
+    Ok(())
+}
+
+/// The coordinator checks each step too, but only when its followers are already deleted.
+async fn check_sent(link: &Link, rows: &[SweepRow]) -> Result<(), Error> {
+    let has_results = |row: &&SweepRow| !row.state.is_open() && row.trials > 0;
+    for row in rows.iter().filter(has_results) {
+        let name = &row.sweep;
+        if let Some(server) = server_without_results(link, name).await {
+            let text =
+                format!("{server} lacks a part of the results of {name}, so nothing is deleted");
+            return Err(Error::invalid(text).hint(format!(
+                "send them with bonfire sweep send {name}{}, or add --force to delete their only copy",
+                link.flags()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Also removes what this machine still has of the sweep.
+async fn delete_sweep(link: &Link, sweep: &str, force: bool) -> Result<(), Error> {
+    let request = ControlSweep {
+        force,
+        ..ControlSweep::new(sweep, SweepAction::Delete)
+    };
+    let deleted = link.fleet.control_sweep(request).await;
+    deleted.map_err(|error| Error::from(error).context(sweep))?;
+
+    if let Some(local) = link.local() {
+        remove_outputs(local.data(), sweep);
+    }
+    link.set_pool_file(sweep, None);
     Ok(())
 }
 

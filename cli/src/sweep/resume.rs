@@ -144,7 +144,7 @@ async fn change(
     } else {
         let sweep = name.to_owned();
         let action = SweepAction::Extend { limits };
-        let action = Action::Sweep(ControlSweep { sweep, action });
+        let action = Action::Sweep(ControlSweep::new(sweep, action));
         let changed = edit::send_with(link, name, Change { settings, action }).await?;
         note(&format!("{name} has the new limits"));
         (changed.changes, changed.warnings)

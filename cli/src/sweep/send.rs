@@ -17,7 +17,7 @@ use crate::output::{note, print_result, warn_always};
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 /// A wait that is longer than this time is announced, and its progress is shown at this interval.
 const PROGRESS_PAUSE: Duration = Duration::from_secs(5);
-/// How long `run` waits for the server in all, and while there is a problem.
+/// How long `run` and `sweep delete` wait for the server in all, and while there is a problem.
 const RUN_WAIT_MAX: Duration = Duration::from_secs(30);
 const RUN_PATIENCE: Duration = Duration::from_secs(4);
 /// How long `sweep send` waits while there is a problem.
@@ -103,17 +103,13 @@ pub async fn finish(
     }
 }
 
-/// A warning if a sweep is about to be deleted before the server has all of it.
-pub async fn losses_of_deletion(link: &Link, sweep: &str) -> Vec<String> {
-    match fetch(link, sweep).await {
-        Ok(document) if !document.complete => {
-            vec![format!(
-                "{} lacks a part of {sweep}, which can no longer be sent",
-                document.server
-            )]
-        }
-        _ => Vec::new(),
-    }
+/// Gives the server a moment to get the rest of a sweep that has ended. Returns the server's
+/// address if it still lacks something.
+pub async fn server_without_results(link: &Link, sweep: &str) -> Option<String> {
+    let is_done = |document: &MlflowDocument| document.complete || !document.sending;
+    let _ = tokio::time::timeout(RUN_WAIT_MAX, wait(link, sweep, RUN_PATIENCE, is_done)).await;
+    let document = fetch(link, sweep).await.ok()?;
+    document.lacks_results().then_some(document.server)
 }
 
 async fn fetch(link: &Link, sweep: &str) -> Result<MlflowDocument, Error> {

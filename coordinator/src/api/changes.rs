@@ -66,6 +66,9 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
             let id = find_sweep(context, control.sweep).await?;
             if control.action == SweepAction::Delete {
                 deletion_guard::check_sweep(context, id).await?;
+                if !control.force {
+                    deletion_guard::check_sent(context, id).await?;
+                }
             }
             (id, [Some(ChangeStep::Sweep(control.action)), edit])
         }

@@ -1,8 +1,9 @@
-//! Refuses to delete anything that a deployment needs. `http/datasets.rs` has this check for
-//! datasets and feature views.
+//! Refuses to delete anything that a deployment needs, or that the MLflow server still lacks.
+//! `http/datasets.rs` has the first check for datasets and feature views.
 
 use bonfire_domain::SweepId;
 use bonfire_domain::leader::retraining::Retraining;
+use bonfire_domain::messages::effect::Refusal;
 use bonfire_records::{self as runs, RunsError, Write};
 
 use crate::api::commands::CommandError;
@@ -46,5 +47,32 @@ pub(crate) async fn check_sweep(context: &Context, id: SweepId) -> Result<(), Co
         }
     }
 
+    Ok(())
+}
+
+/// Checks that the MLflow server has all results of a sweep, if the sweep is meant for a server.
+pub(crate) async fn check_sent(context: &Context, id: SweepId) -> Result<(), CommandError> {
+    let cluster = context
+        .app
+        .read(move |view| view.cluster.excerpt(id))
+        .await?;
+    let document = context.mlflow.document(&cluster, id).await;
+    let (Some(sweep), Some(document)) = (cluster.sweep(id), document) else {
+        return Ok(());
+    };
+
+    // Not left to the command itself, because the sweep may end before that is applied.
+    if !sweep.state.is_terminal() {
+        let refusal = Refusal::wrong_state(sweep.state.name(), "delete");
+        return Err(CommandError::refused(refusal, false));
+    }
+
+    let has_trials = sweep.counts().values().any(|count| *count > 0);
+    if has_trials && document.lacks_results() {
+        return Err(CommandError::InvalidRequest(format!(
+            "{} lacks a part of its results: send them with bonfire sweep send {}, or add --force to delete their only copy",
+            document.server, sweep.name
+        )));
+    }
     Ok(())
 }

@@ -74,7 +74,7 @@ async fn the_spec_of_a_client_is_checked_and_stored_as_it_is() {
     assert_eq!(fleet.submit(large(4)).await.unwrap(), "a-4");
     for action in [SweepAction::Pause, SweepAction::Resume] {
         let sweep = "a-4".to_owned();
-        let done = fleet.control_sweep(ControlSweep { sweep, action }).await;
+        let done = fleet.control_sweep(ControlSweep::new(sweep, action)).await;
         done.unwrap();
     }
     let sweeps = coordinator.json("/v1/sweeps").await;
@@ -101,15 +101,15 @@ async fn a_refused_step_leaves_the_other_one_undone() {
         let trial = "a/0".to_owned();
         Action::Trial(ControlTrial { trial, action })
     };
-    let longer = Action::Sweep(ControlSweep {
-        sweep: "a".to_owned(),
-        action: SweepAction::Extend {
+    let longer = Action::Sweep(ControlSweep::new(
+        "a",
+        SweepAction::Extend {
             limits: Limits {
                 epochs: Some(50),
                 ..Limits::default()
             },
         },
-    });
+    ));
 
     let refused = fleet.change(change("train.device", "cpu", resume(TrialAction::Resume)));
     let expected = ClientError::Rejected("cannot resume: it is completed".to_owned());

@@ -192,10 +192,7 @@ async fn clients_keep_their_trials_after_a_restart_or_pause() {
         coordinator.fleet.ask(ask(5)).await.unwrap().json,
         first.json
     );
-    let control = ControlSweep {
-        sweep: "ext".to_owned(),
-        action: SweepAction::Pause,
-    };
+    let control = ControlSweep::new("ext", SweepAction::Pause);
     coordinator.fleet.control_sweep(control).await.unwrap();
     let answer = coordinator.fleet.ask(ask(6)).await.unwrap();
     let answer: Value = serde_json::from_slice(&answer.json).unwrap();

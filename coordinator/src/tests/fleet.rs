@@ -145,10 +145,7 @@ async fn invalid_requests_have_different_exit_codes() {
         Err(3),
         "a dataset that does not exist"
     );
-    let pause = |sweep: &str| ControlSweep {
-        sweep: sweep.into(),
-        action: SweepAction::Pause,
-    };
+    let pause = |sweep: &str| ControlSweep::new(sweep, SweepAction::Pause);
     assert_eq!(
         code(coordinator.fleet.control_sweep(pause("none")).await),
         Err(3)
@@ -159,10 +156,7 @@ async fn invalid_requests_have_different_exit_codes() {
         Ok("noops".into()),
         "a prefix"
     );
-    let delete = ControlSweep {
-        sweep: "last".into(),
-        action: SweepAction::Delete,
-    };
+    let delete = ControlSweep::new("last", SweepAction::Delete);
     assert_eq!(
         code(coordinator.fleet.control_sweep(delete).await),
         Err(1),
@@ -217,10 +211,7 @@ async fn cancelling_a_sweep_stops_its_trials() {
         .unwrap();
     let mut worker = FakeWorker::join(&coordinator.fleet, 1, 1).await;
     let order = worker.next_start().await;
-    let cancel = ControlSweep {
-        sweep: "noops".into(),
-        action: SweepAction::Cancel { save: false },
-    };
+    let cancel = ControlSweep::new("noops", SweepAction::Cancel { save: false });
     coordinator.fleet.control_sweep(cancel).await.unwrap();
 
     loop {
@@ -243,10 +234,7 @@ async fn cancelling_a_sweep_stops_its_trials() {
     coordinator
         .wait_for("/v1/sweeps/noops", |d| d["state"] == "cancelled")
         .await;
-    let delete = ControlSweep {
-        sweep: "noops".into(),
-        action: SweepAction::Delete,
-    };
+    let delete = ControlSweep::new("noops", SweepAction::Delete);
     coordinator.fleet.control_sweep(delete).await.unwrap();
 
     assert_eq!(

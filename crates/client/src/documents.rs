@@ -184,7 +184,7 @@ pub async fn control(
     action: SweepAction,
 ) -> Result<String, ClientError> {
     let sweep = sweep.to_owned();
-    fleet.control_sweep(ControlSweep { sweep, action }).await
+    fleet.control_sweep(ControlSweep::new(sweep, action)).await
 }
 
 /// Gets the spec of a sweep as it is stored.

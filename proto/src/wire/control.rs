@@ -40,6 +40,18 @@ pub struct Submit {
 pub struct ControlSweep {
     pub sweep: String,
     pub action: SweepAction,
+    /// Delete the sweep even if the MLflow server lacks some of its results.
+    pub force: bool,
+}
+
+impl ControlSweep {
+    pub fn new(sweep: impl Into<String>, action: SweepAction) -> ControlSweep {
+        ControlSweep {
+            sweep: sweep.into(),
+            action,
+            force: false,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -190,6 +202,7 @@ impl From<ControlSweep> for pb::ControlSweepRequest {
         pb::ControlSweepRequest {
             sweep: control.sweep,
             action,
+            force: control.force,
         }
     }
 }
@@ -200,6 +213,7 @@ impl TryFrom<pb::ControlSweepRequest> for ControlSweep {
         use pb::control_sweep_request::Action;
         Ok(ControlSweep {
             sweep: non_empty_text("sweep", m.sweep, SELECTOR_BYTES_MAX)?,
+            force: m.force,
             action: match required("action", m.action)? {
                 Action::Pause(_) => SweepAction::Pause,
                 Action::Resume(_) => SweepAction::Resume,

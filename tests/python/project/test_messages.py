@@ -38,6 +38,7 @@ COMMANDS_OF = {
     "cli/src/trial/artifact.rs": ["trial artifact add"],
     "cli/src/trial/ask.rs": ["trial tell"],
     "coordinator/": ["coordinator", "coordinator restore"],
+    "coordinator/src/api/deletion_guard.rs": ["sweep delete"],
     "coordinator/src/api/personal_sweeps.rs": ["run"],
     "crates/client/src/dataset/": ["dataset add"],
     "crates/client/src/documents.rs": ["dataset add"],

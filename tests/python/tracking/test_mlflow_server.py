@@ -304,10 +304,34 @@ def test_the_runs_of_a_deleted_sweep_do_not_stay_running(folder, mlflow, door):
         door.fault = lambda call, body, forward: (503, b"")
         fleet.run("sweep", "cancel", sweep)
         wait_until(lambda: fleet.json("sweep", "show", sweep)["state"] == "cancelled")
-        assert "can no longer be sent" in fleet.attempt("sweep", "delete", sweep).stderr
+        refused = fleet.attempt("sweep", "delete", sweep)
+        assert refused.returncode == 2 and "add --force" in refused.stderr, refused.stderr
+        fleet.run("sweep", "delete", sweep, "--force")
 
         door.fault = no_fault
         wait_until(lambda: [run.info.status for run in mlflow.runs(sweep).values()] == ["KILLED"] * 2, 120)
+
+
+def test_a_pipeline_is_only_deleted_when_the_server_has_all_its_steps(folder, mlflow):
+    first = folder.spec("first", command=["true"]).read_text()
+    second = folder.spec("second", command=["true"], after=["first"]).read_text()
+    steps = folder.path / "code/steps.yaml"
+    steps.write_text(f"{first}\n---\n{second}")
+    folder.json("run", steps)
+    with folder.fleet("--mlflow", mlflow.url) as fleet:
+        fleet.run("sweep", "send", "second")
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        with folder.fleet("--mlflow", f"http://127.0.0.1:{closed.getsockname()[1]}") as fleet:
+            fleet.processes["send"] = subprocess.Popen(fleet.command("sweep", "send", "first"))
+            wait_until(lambda: progress(fleet, "first"))
+            fleet.end("send")
+
+    refused = folder.attempt("sweep", "delete", "--pipeline", steps)
+    assert refused.returncode == 2 and "nothing is deleted" in refused.stderr, refused.stderr
+    assert len(folder.json("sweep", "list")) == 2
+    folder.json("sweep", "send", "first", "--mlflow", mlflow.url)
+    assert len(folder.json("sweep", "delete", "--pipeline", steps)["deleted"]) == 2
 
 
 def test_external_trials_and_what_a_program_logs_through_mlflow_arrive(folder, mlflow):

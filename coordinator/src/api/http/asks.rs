@@ -73,7 +73,7 @@ pub(super) async fn post(State(context): State<Context>, uri: Uri, body: Bytes) 
             .await
             .map(|name| json_response(json!({ "sweep": name }))),
         Some(Action::Control(sweep, action)) => {
-            let action = wire::Action::Sweep(ControlSweep { sweep, action });
+            let action = wire::Action::Sweep(ControlSweep::new(sweep, action));
             changes::act(&context, action)
                 .await
                 .map(|name| json_response(json!({ "sweep": name })))

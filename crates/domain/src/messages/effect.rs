@@ -217,7 +217,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    pub(crate) fn wrong_state(state: &str, action: &str) -> Refusal {
+    pub fn wrong_state(state: &str, action: &str) -> Refusal {
         Refusal::WrongState {
             state: state.to_owned(),
             action: action.to_owned(),

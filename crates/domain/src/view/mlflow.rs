@@ -20,3 +20,10 @@ pub struct MlflowDocument {
     /// The names and runs that the server has refused.
     pub refused: Vec<String>,
 }
+
+impl MlflowDocument {
+    /// Whether the fleet has results of the sweep that the server lacks.
+    pub fn lacks_results(&self) -> bool {
+        !self.complete || !self.refused.is_empty()
+    }
+}

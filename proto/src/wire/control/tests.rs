@@ -45,6 +45,7 @@ fn requests_round_trip() {
     ] {
         check_round_trip::<ControlSweep, pb::ControlSweepRequest>(ControlSweep {
             sweep: "last".into(),
+            force: action == SweepAction::Delete,
             action,
         });
     }
