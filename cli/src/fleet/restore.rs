@@ -3,12 +3,12 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use bonfire_client::{Error, cannot_write, text};
 use bonfire_coordinator::{RESTORING, Restored, inherit_jobs, restore_backup, store_of};
 use bonfire_store::Lock;
+use bonfire_store::ownership::privacy::{Layout, create_private_folder};
 use serde_json::json;
 
 use super::backup::print_with_gaps;
@@ -89,9 +89,7 @@ fn check_not_nested(outer: &str, inner: &str) -> Result<(), Error> {
 /// Marks the directory as unfinished, and empties it if an earlier restore was interrupted. Returns
 /// the locked mark.
 fn begin(data: &Path) -> io::Result<File> {
-    // Private, like any data directory.
-    let mut builder = fs::DirBuilder::new();
-    builder.recursive(true).mode(0o700).create(data)?;
+    create_private_folder(data)?;
     let lock = match Lock::EXCLUSIVE.creating().take(&data.join(RESTORING)) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             return Err(io::Error::other("another restore is running there"));
@@ -106,6 +104,9 @@ fn begin(data: &Path) -> io::Result<File> {
             fs::remove_file(entry.path())?;
         }
     }
+
+    // The directory is opened as soon as it is unpacked. A failure is reported then.
+    let _ = Layout::COORDINATOR.protect(data);
     Ok(lock)
 }
 
