@@ -60,7 +60,8 @@ for epoch in range(1, 6):
     time.sleep(0.5)
 bonfire.log(epoch=6, loss=9); time.sleep(600)
 """
-    slow.submit(script, checkpoint={"files": "out/c-*"}, search={"objective": {"metric": "loss"}})
+    checkpoint = {"files": "out/c-*", "keep": {"last": 1}}
+    slow.submit(script, checkpoint=checkpoint, search={"objective": {"metric": "loss"}})
     pause(slow, 5)
     assert slow.relays[0].sent < 13 * MIB
     slow.run("sweep", "resume", "last")

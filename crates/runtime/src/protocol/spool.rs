@@ -43,6 +43,9 @@ pub const RIVAL: &str = "possibly-best";
 /// ordinary outputs.
 pub const FURTHER_RIVALS: &str = "further";
 
+/// In the path of a checkpoint, a number after one of these words is the rank of a process.
+pub const RANK_WORDS: [&str; 7] = ["rank", "shard", "part", "proc", "process", "worker", "gpu"];
+
 /// A version of a file: its name without folders, its size, and the time of its last change in
 /// nanoseconds. Copies have the same.
 pub type Version = (String, u64, i128);
@@ -141,6 +144,20 @@ pub fn note_source(spool: &Path, path: &Path) {
     if source.is_relative() {
         append(&spool.join(SOURCES), &format!("{}\n", source.display()));
     }
+}
+
+/// Whether the path of a checkpoint has a number that may count epochs, as `epoch-3.pt` has and
+/// `rank3.pt` has not.
+pub fn is_numbered(path: &Path) -> bool {
+    let text = path.to_string_lossy().to_lowercase();
+    let mut texts_before_numbers = text.split(|c: char| c.is_ascii_digit()).rev().skip(1);
+    let names_rank = |before: &str| {
+        let before = before.trim_end_matches(['-', '_', '=', '.']);
+        let word = before.rsplit(|c: char| !c.is_ascii_alphabetic()).next();
+        word.is_some_and(|word| RANK_WORDS.contains(&word))
+    };
+    let begins_with_number = text.starts_with(|c: char| c.is_ascii_digit());
+    begins_with_number || texts_before_numbers.any(|text| !text.is_empty() && !names_rank(text))
 }
 
 /// See [`SOURCES`].

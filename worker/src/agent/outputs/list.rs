@@ -9,7 +9,8 @@ use std::{fs, io};
 use bonfire_domain::model::outputs::{Links, RankPart, UNSTORED, link_target};
 use bonfire_runtime::protocol::spool::{
     CHUNKS_PREFIX, FURTHER_RIVALS, HOME, Listing, RIVAL, SAVES, SHARDS, Version, checkpoint_names,
-    checkpoint_sources, final_versions, guest_lock, saved_files, sent_files, stamp_of, work_folder,
+    checkpoint_sources, final_versions, guest_lock, is_numbered, saved_files, sent_files, stamp_of,
+    work_folder,
 };
 use bonfire_store::credentials::is_credentials;
 
@@ -220,8 +221,7 @@ impl AttemptFolders {
                 .ancestors()
                 .filter(|path| sources.contains(*path))
                 .last();
-            file.is_numbered =
-                source.is_some_and(|source| source.to_string_lossy().contains(char::is_numeric));
+            file.is_numbered = source.is_some_and(is_numbered);
             // The target of a link such as `best.pt`, and a file saved at the end of training, must
             // also outlast the checkpoint. With `keep`, the spec itself says which files stay.
             let must_outlast_checkpoint = self.record.keep.is_none()

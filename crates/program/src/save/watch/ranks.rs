@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
-/// Words before a number that say what the number counts.
-const RANK_WORDS: [&str; 7] = ["rank", "shard", "part", "proc", "process", "worker", "gpu"];
+use bonfire_runtime::protocol::spool::RANK_WORDS;
+
+/// A number after one of these words counts the training.
 const PROGRESS_WORDS: [&str; 7] = ["epoch", "ep", "e", "step", "iter", "iteration", "it"];
 
 /// For two paths that differ only in one number: how certain it is that the number is a rank.
