@@ -82,7 +82,6 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Read,        "POST",       "/bonfire.v1.Control/Get|Read|Watch"),
     (Group::Read,        "POST",       "/grpc.health.v1.Health|grpc.reflection.v1.ServerReflection/*"),
     (Group::Read,        "POST",       "/grpc.reflection.v1alpha.ServerReflection/*"),
-    (Group::Read,        "POST",       "/login"),
     (Group::Read,        "GET",        "/metrics"),
     (Group::Read,        "GET",        "/show/**"),
     (Group::Read,        "GET",        "/v1/sweeps|trials|checkpoints|datasets|fleet|queue|deployments/**"),

@@ -3,6 +3,7 @@
 //! second, and the coordinators of a group share their tokens.
 
 mod current;
+pub(crate) mod file_keys;
 pub(crate) mod jobs;
 pub(crate) mod rotation;
 

@@ -6,7 +6,6 @@
 
 use std::future::pending;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -17,42 +16,30 @@ use axum::response::{IntoResponse, Response};
 use bonfire_proto::bodies::{ErrorBody, ErrorCode};
 use bonfire_proto::forwarded_for;
 use bytes::Bytes;
-use http::{HeaderMap, Method, StatusCode, header};
+use http::{HeaderMap, Method, StatusCode, Uri, header};
 use hyper::body::Frame;
 use tonic::Status;
 use tracing::{Instrument, Span};
 
 use crate::access::caller::{CALLER, Caller, current};
 use crate::access::permissions::{self, Group, Principal};
-use crate::access::tokens::{Role, TokenHolder, Tokens};
-use crate::api::{grants, request_span};
+use crate::access::tokens::{Role, TokenHolder, Tokens, file_keys, system_time};
+use crate::api::{grants, old_cookies, request_span};
 use crate::app::{App, AppError};
-
-/// A header that bonfire's web pages send. Other websites cannot set this header, so it protects
-/// against cross-site request forgery.
-const CSRF_HEADER: &str = "x-bonfire";
 
 /// Parameters of [`guard`]. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct AuthRules {
     tokens: Tokens,
     deadline_max: Duration,
-    /// Name of the cookie with the token of a logged-in user.
-    cookie_name: Arc<str>,
     /// Used to look up the running attempts. `None` on the port that serves other coordinators.
     app: Option<App>,
 }
 
 impl AuthRules {
-    pub(crate) fn new(
-        tokens: Tokens,
-        deadline_max: Duration,
-        port: u16,
-        app: Option<App>,
-    ) -> AuthRules {
+    pub(crate) fn new(tokens: Tokens, deadline_max: Duration, app: Option<App>) -> AuthRules {
         AuthRules {
             app,
-            cookie_name: cookie_name(port).into(),
             tokens,
             deadline_max,
         }
@@ -71,11 +58,6 @@ pub(crate) enum AuthError {
         "missing or unknown token (it may have expired, or been revoked or replaced): send `Authorization: Bearer TOKEN`, with the token in the coordinator's data directory or one from `bonfire token create`"
     )]
     InvalidToken,
-    /// The token came in a cookie, and the request may come from another website.
-    #[error(
-        "a request that changes something with the login cookie also needs the header `{CSRF_HEADER}: page`; programs send `Authorization: Bearer TOKEN` instead"
-    )]
-    CrossSite,
     /// The text says what is not allowed, and what the user can do instead.
     #[error("{0}")]
     Forbidden(String),
@@ -105,53 +87,30 @@ impl Caller {
     }
 }
 
-/// The name of the login cookie. The name includes the port, because browsers send cookies to all
-/// ports of a host.
-pub(crate) fn cookie_name(port: u16) -> String {
-    format!("bonfire-{port}")
-}
-
-/// Extracts the secret part of a request's token, from the authorization header or from the cookie
-/// `cookie_name`. Clients may send the whole content of the token file, `SECRET.FINGERPRINT`.
-pub(crate) fn secret<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a [u8]> {
-    let token = token(headers, cookie_name)?;
+/// Extracts the secret part of the token in a request's authorization header. Clients may send the
+/// whole content of the token file, `SECRET.FINGERPRINT`.
+pub(crate) fn bearer_secret(headers: &HeaderMap) -> Option<&[u8]> {
+    let value = headers.get(header::AUTHORIZATION)?;
+    let token = value.as_bytes().strip_prefix(b"Bearer ")?;
     token.split(|byte| *byte == b'.').next()
 }
 
-fn token<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a [u8]> {
-    if let Some(value) = headers.get(header::AUTHORIZATION) {
-        return value.as_bytes().strip_prefix(b"Bearer ");
+/// The file key in the query of a request. It counts only for files under `/show`.
+fn file_key(uri: &Uri) -> Option<&str> {
+    if !uri.path().starts_with("/show/") {
+        return None;
     }
-
-    headers
-        .get_all(header::COOKIE)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|cookies| cookies.split(';'))
-        .filter_map(|cookie| cookie.trim().split_once('='))
-        .find(|(name, _)| *name == cookie_name)
-        .map(|(_, value)| value.as_bytes())
+    uri.query()?.strip_prefix("key=")
 }
 
-/// Whether the request is a write that another website may have sent with the cookie of a logged-in
-/// user.
-fn may_be_csrf(headers: &HeaderMap, method: &Method) -> bool {
-    let is_write = !matches!(*method, Method::GET | Method::HEAD);
-    is_write && !headers.contains_key(header::AUTHORIZATION) && !headers.contains_key(CSRF_HEADER)
-}
-
-/// Authenticates a request by its token, and returns the caller.
-fn authenticate(
-    rules: &AuthRules,
-    headers: &HeaderMap,
-    method: &Method,
-) -> Result<Caller, AuthError> {
-    let secret = secret(headers, &rules.cookie_name).ok_or(AuthError::InvalidToken)?;
-    if may_be_csrf(headers, method) {
-        return Err(AuthError::CrossSite);
-    }
-
-    let (name, principal) = match rules.tokens.find(secret) {
+/// Authenticates a request by its token or its file key, and returns the caller. Cookies never
+/// count, because browsers send them to all ports of a host.
+fn authenticate(rules: &AuthRules, headers: &HeaderMap, uri: &Uri) -> Result<Caller, AuthError> {
+    let holder = match bearer_secret(headers) {
+        Some(secret) => rules.tokens.find(secret),
+        None => file_key(uri).and_then(|key| file_keys::holder(&rules.tokens, key, system_time())),
+    };
+    let (name, principal) = match holder {
         Some(TokenHolder::Fleet) => (None, Principal::Owner),
         Some(TokenHolder::Named(name, role)) => (Some(name), Principal::Token(role)),
         None => return Err(AuthError::InvalidToken),
@@ -170,14 +129,15 @@ async fn authorize(
     rules: &AuthRules,
     headers: &HeaderMap,
     method: &Method,
-    path: &str,
+    uri: &Uri,
 ) -> Result<Option<Caller>, AuthError> {
+    let path = uri.path();
     let group = permissions::group(method, path);
     if group == Some(Group::Public) {
         return Ok(None);
     }
 
-    let mut caller = authenticate(rules, headers, method)?;
+    let mut caller = authenticate(rules, headers, uri)?;
     Span::current().record("user", caller.name.as_deref());
 
     // Workers upload files and forward metrics all the time. Those requests are not written to the
@@ -256,7 +216,7 @@ impl AuthError {
     pub(crate) fn response(&self, is_mlflow: bool) -> Response {
         let text = format!("{self}\n");
         let (status, code) = match self {
-            AuthError::InvalidToken | AuthError::CrossSite => {
+            AuthError::InvalidToken => {
                 let bearer = [(header::WWW_AUTHENTICATE, "Bearer")];
                 return (StatusCode::UNAUTHORIZED, bearer, text).into_response();
             }
@@ -286,7 +246,7 @@ impl AuthError {
     fn grpc_response(&self) -> Response {
         let text = self.to_string();
         let status = match self {
-            AuthError::InvalidToken | AuthError::CrossSite => Status::unauthenticated(text),
+            AuthError::InvalidToken => Status::unauthenticated(text),
             AuthError::Forbidden(_) => Status::permission_denied(text),
             AuthError::Unknown(_) => Status::unimplemented(text),
             AuthError::App(_) => Status::unavailable(text),
@@ -351,9 +311,11 @@ pub(crate) async fn guard(
 ) -> Response {
     let span = request_span::of(request.method(), request.uri().path());
     let began = Instant::now();
-    let response = check_and_run(rules, request, next)
+    let deletions = old_cookies::deletions(request.headers());
+    let mut response = check_and_run(rules, request, next)
         .instrument(span.clone())
         .await;
+    response.headers_mut().extend(deletions);
     request_span::log_response(&span, &response, began.elapsed());
     response
 }
@@ -362,7 +324,7 @@ async fn check_and_run(rules: AuthRules, request: Request, next: Next) -> Respon
     let headers = request.headers();
     let path = request.uri().path();
     let method = request.method();
-    let caller = authorize(&rules, headers, method, path)
+    let caller = authorize(&rules, headers, method, request.uri())
         .await
         .inspect_err(|error| tracing::debug!(reason = %error, "a request is refused"));
     let caller = match caller {
@@ -379,7 +341,7 @@ async fn check_and_run(rules: AuthRules, request: Request, next: Next) -> Respon
         .then(|| grpc_timeout(headers).map_or(deadline_max, |t| t.min(deadline_max)));
     let secret = caller
         .as_ref()
-        .and(secret(headers, &rules.cookie_name))
+        .and(bearer_secret(headers))
         .map(<[u8]>::to_vec);
     let response = CALLER.scope(caller, next.run(request));
     let Some(deadline) = deadline else {
@@ -432,12 +394,12 @@ mod tests {
     fn check_token(value: Option<&str>, is_accepted: bool) {
         let dir = tempfile::tempdir().unwrap();
         let token = Token::parse(&"ab".repeat(32)).unwrap();
-        let rules = AuthRules::new(Tokens::watch(dir.path(), token), Duration::ZERO, 1, None);
+        let rules = AuthRules::new(Tokens::watch(dir.path(), token), Duration::ZERO, None);
         let mut headers = HeaderMap::new();
         if let Some(value) = value {
             headers.insert(header::AUTHORIZATION, HeaderValue::from_str(value).unwrap());
         }
-        match authenticate(&rules, &headers, &Method::POST) {
+        match authenticate(&rules, &headers, &Uri::from_static("/v1/sweeps")) {
             Ok(caller) => assert!(
                 is_accepted && caller.principal == Principal::Owner,
                 "{value:?}"

@@ -13,6 +13,7 @@ pub(crate) mod grpc;
 pub(crate) mod hidden_addresses;
 pub(crate) mod http;
 pub(crate) mod inputs;
+mod old_cookies;
 pub(crate) mod owners;
 mod personal_sweeps;
 mod repeats;

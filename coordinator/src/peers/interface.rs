@@ -212,8 +212,7 @@ pub(super) async fn listen(
         .with_state(peer_server.clone());
 
     let limits = &config.limits;
-    let port = config.listen.port();
-    let rules = AuthRules::new(disk.tokens.clone(), limits.call(), port, None);
+    let rules = AuthRules::new(disk.tokens.clone(), limits.call(), None);
     let router = router.layer(from_fn_with_state(rules, guard));
     let encryption = disk.encryption.clone();
     let acceptor = Acceptor::new(limits, 1, encryption, metrics, Health::default());

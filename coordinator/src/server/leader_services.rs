@@ -237,9 +237,8 @@ impl LeaderServices {
             .merge(grpc.into_axum_router())
             .fallback(http::not_found);
 
-        let port = parts.address.port();
         let app = Some(context.app.clone());
-        let rules = AuthRules::new(disk.tokens.clone(), limits.call(), port, app);
+        let rules = AuthRules::new(disk.tokens.clone(), limits.call(), app);
         let metrics = context.metrics.clone();
         let health = context.health.clone();
         let server = tokio::spawn(accept::serve(

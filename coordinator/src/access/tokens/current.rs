@@ -158,6 +158,16 @@ impl Tokens {
         })
     }
 
+    /// The holder of the valid token whose secret has a digest that `is_match` accepts.
+    pub(super) fn find_by_digest(&self, is_match: impl Fn(Digest) -> bool) -> Option<TokenHolder> {
+        let valid = self.0.valid.borrow();
+        if is_match(super::digest(&valid.fleet)) {
+            return Some(TokenHolder::Fleet);
+        }
+        let found = valid.named.iter().find(|(digest, _)| is_match(**digest));
+        found.map(|(_, holder)| holder.clone())
+    }
+
     /// The submitter with this name. `None` if the token with this name has another role.
     pub(crate) fn submitter(&self, name: &str) -> Option<Submitter> {
         let limits = *self.0.valid.borrow().submitters.get(name)?;

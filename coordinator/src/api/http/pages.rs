@@ -1,5 +1,4 @@
-//! The web interface: the login, the display of artifacts, and the pages, which are compiled into
-//! the binary.
+//! The web interface: the display of artifacts, and the pages, which are compiled into the binary.
 
 use std::sync::LazyLock;
 
@@ -7,7 +6,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::get;
 use bonfire_domain::Digest;
 use http::{HeaderMap, StatusCode, header};
 use serde_json::json;
@@ -15,8 +14,11 @@ use tokio_util::io::ReaderStream;
 
 use super::blobs::READ_BYTES;
 use super::stored_blobs;
+use crate::access::caller;
 use crate::access::paths::PAGE_PATHS;
-use crate::api::auth::{cookie_name, secret};
+use crate::access::permissions::{Group, Principal};
+use crate::access::tokens::{file_keys, system_time};
+use crate::api::auth::bearer_secret;
 use crate::api::context::Context;
 
 macro_rules! files {
@@ -73,8 +75,6 @@ const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'sel
 /// Content security policy for artifacts: no scripts, and no requests.
 const FILE_POLICY: &str =
     "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:; frame-ancestors 'self'";
-/// A login is valid for 30 days.
-const LOGIN_SECONDS: u32 = 30 * 24 * 3_600;
 
 pub(super) fn routes() -> Router<Context> {
     let pages = PAGE_PATHS
@@ -82,7 +82,6 @@ pub(super) fn routes() -> Router<Context> {
         .fold(Router::new(), |router, path| router.route(path, get(index)));
     pages
         .route("/pages/{*file}", get(page_file))
-        .route("/login", post(login))
         .route("/v1/caller", get(caller))
         .route("/show/{digest}/{*name}", get(show_file))
 }
@@ -125,23 +124,25 @@ async fn page_file(Path(path): Path<String>) -> Response {
     page(content_type, *content, version == VERSION.as_str())
 }
 
-/// Stores the token of the request in a cookie that scripts and other sites cannot read.
-async fn login(State(context): State<Context>, headers: HeaderMap) -> Response {
-    let cookie_name = cookie_name(context.address.port());
-    let token = secret(&headers, &cookie_name).unwrap_or_default();
-    let token = String::from_utf8_lossy(token);
-    let secure = if context.is_encrypted { "; Secure" } else { "" };
-    let cookie = format!(
-        "{cookie_name}={token}; Path=/; Max-Age={LOGIN_SECONDS}; HttpOnly; SameSite=Strict{secure}"
-    );
-    ([(header::SET_COOKIE, cookie)], axum::Json(json!({}))).into_response()
-}
+/// What the request's token is allowed to do, so that the pages offer only those actions, and its
+/// key for the files under `/show`.
+async fn caller(headers: HeaderMap) -> Response {
+    let principal = caller::current().map(|who| who.principal);
+    let file_key = match principal {
+        Some(Principal::Owner | Principal::Token(_)) => {
+            bearer_secret(&headers).map(|secret| file_keys::create(secret, system_time()))
+        }
+        // The request of an attempt has the token of its worker, which outlasts the attempt.
+        _ => None,
+    };
 
-/// What the request's token is allowed to do, so that the pages offer only those actions.
-async fn caller() -> Response {
-    use crate::access::{caller, permissions::Group};
-    let may_change = caller::current().is_some_and(|who| who.principal.may(Group::Change));
-    axum::Json(json!({ "name": caller::user(), "may_change": may_change, "only_own": caller::submitter().is_some() })).into_response()
+    let document = json!({
+        "name": caller::user(),
+        "may_change": principal.is_some_and(|principal| principal.may(Group::Change)),
+        "only_own": caller::submitter().is_some(),
+        "file_key": file_key,
+    });
+    axum::Json(document).into_response()
 }
 
 /// The content type of an artifact.
@@ -199,6 +200,7 @@ async fn show_file(
         (header::CONTENT_TYPE, content_type(&name)),
         (header::CONTENT_SECURITY_POLICY, FILE_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
     ];
     (headers, body).into_response()
 }

@@ -94,7 +94,7 @@ pub(super) async fn post(
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    let own_token = crate::api::auth::secret(&headers, "").unwrap_or_default();
+    let own_token = crate::api::auth::bearer_secret(&headers).unwrap_or_default();
     let filter = Filter::default().with_token(&String::from_utf8_lossy(own_token));
     let submitted = match options {
         Ok(Query(options)) => submit(&context, options, body, filter).await,

@@ -9,7 +9,7 @@ import { modelPage, modelsPage } from "./models.js";
 import { overviewPage, sweepsPage } from "./overview.js";
 import { button, card, code, heading, problem } from "./parts.js";
 import { queuePage } from "./queue.js";
-import { LoggedOut, Missing } from "./requests.js";
+import { LoggedOut, Missing, storeToken } from "./requests.js";
 import { runPage } from "./run.js";
 import { clearSidebar, loadSidebar, sidebar } from "./sidebar.js";
 import { sweepPage } from "./sweep.js";
@@ -44,8 +44,9 @@ let page, loadError, actionError, timer;
 let [isLoaded, isLoading, isOutdated, sidebarTime] = [false, false, false, 0];
 
 async function login(token) {
-  const response = await fetch("/login", { method: "POST", headers: { authorization: `Bearer ${token}` } });
+  const response = await fetch("/v1/caller", { headers: { authorization: `Bearer ${token}` } });
   if (!response.ok) throw new Error("This token is unknown. The command bonfire open logs you in.");
+  storeToken(token);
   forgetCaller();
 }
 

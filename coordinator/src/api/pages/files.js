@@ -1,23 +1,21 @@
 // Shows files that trials and runs have logged, safely. A file is { name, digest, bytes }.
 
+import { fileAddress } from "./caller.js";
 import { h } from "./dom.js";
 import { byName, bytes } from "./format.js";
 import { card, empty, firstOf, fold, quiet } from "./parts.js";
-import { escaped } from "./requests.js";
 
 const TEXT_MAX = 2_000_000;
 const IMAGES_SHOWN = 24;
 const FILES_SHOWN = 100;
 
-/** Files under `/show` have a content security policy that forbids scripts and further requests. */
-const url = (file) => `/show/${file.digest}/${escaped(file.name)}`;
 const isImage = (file) => /\.(png|jpe?g|gif|webp|svg|bmp)$/i.test(file.name);
 
 function textView(file) {
   const draw = async (element) => {
     if (element.textContent !== "") return;
     element.textContent = "Loading…";
-    element.textContent = (await (await fetch(url(file))).text()) || "The file is empty.";
+    element.textContent = (await (await fetch(fileAddress(file))).text()) || "The file is empty.";
   };
   return h("pre", { key: file.digest, tabindex: 0, draw });
 }
@@ -25,10 +23,10 @@ function textView(file) {
 function preview(file) {
   const isText = /(\.(txt|csv|json|ya?ml|md|log|py)|MLmodel)$/i.test(file.name) && file.bytes < TEXT_MAX;
   return [
-    isImage(file) && h("img", { src: url(file), alt: file.name }),
-    /\.html?$/i.test(file.name) && h("iframe", { sandbox: "", src: url(file), title: file.name }),
+    isImage(file) && h("img", { src: fileAddress(file), alt: file.name }),
+    /\.html?$/i.test(file.name) && h("iframe", { sandbox: "", src: fileAddress(file), title: file.name }),
     isText && textView(file),
-    h("p", {}, h("a", { href: url(file), download: file.name.split("/").at(-1) }, "Download")),
+    h("p", {}, h("a", { href: fileAddress(file), download: file.name.split("/").at(-1) }, "Download")),
   ];
 }
 
@@ -62,8 +60,8 @@ export function fileCards(files) {
   const image = (file) =>
     h(
       "a",
-      { key: file.name, href: url(file), title: file.name },
-      h("img", { loading: "lazy", src: url(file), alt: "" }),
+      { key: file.name, href: fileAddress(file), title: file.name },
+      h("img", { loading: "lazy", src: fileAddress(file), alt: "" }),
       h("span", {}, file.caption),
       file.step && h("div", { class: "quiet" }, `step ${file.step}`),
     );

@@ -6,6 +6,18 @@ export class Missing extends Error {}
 export class Refused extends Error {}
 export class LoggedOut extends Error {}
 
+const LOGIN_MS = 30 * 24 * 3_600_000;
+
+/** The token is in the storage of this origin, and not in a cookie, which the browser would send to every port of the host. */
+export const storeToken = (token) => localStorage.setItem("login", JSON.stringify({ token, expires: Date.now() + LOGIN_MS }));
+
+function storedToken() {
+  const login = JSON.parse(localStorage.getItem("login"));
+  if (login?.expires > Date.now()) return login.token;
+  localStorage.removeItem("login");
+  return "";
+}
+
 /** Escapes a part of a path. */
 export const escaped = encodeURIComponent;
 
@@ -17,7 +29,7 @@ export function address(path, values) {
 
 /** Sends a request, with POST if it has a body. Throws the coordinator's message if the request fails. */
 export async function call(path, body) {
-  const options = { headers: { "x-bonfire": "page" } };
+  const options = { headers: { authorization: `Bearer ${storedToken()}` } };
   if (body !== undefined) {
     options.method = "POST";
     options.body = JSON.stringify(body);

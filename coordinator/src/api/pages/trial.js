@@ -1,6 +1,6 @@
 // The page of a trial: metrics, parameters, log, files, checkpoints, attempts, and how to repeat it.
 
-import { maySubmit } from "./caller.js";
+import { fileAddress, maySubmit } from "./caller.js";
 import { act, choices, h } from "./dom.js";
 import { fileCards } from "./files.js";
 import { bytes, count, number, text } from "./format.js";
@@ -98,7 +98,7 @@ function storedFiles() {
     const name = `${trial.trial.replace("/", "-")}.tar.zst`;
     const ontoggle = (event) => event.target.open && !files && act(async () => (files = await call(`/v1${trialPath(trial.trial)}/files`)));
     const [shown, more] = firstOf("stored", files ?? [], FILES_SHOWN);
-    const download = h("a", { href: `/show/${trial.files}/${escaped(name)}`, download: name }, "Download all");
+    const download = h("a", { href: fileAddress({ digest: trial.files, name }), download: name }, "Download all");
     const list = facts(shown.map((file) => [file.name, bytes(file.bytes)]));
     return h("details", { ontoggle }, h("summary", {}, "Stored files"), list, more, h("p", {}, download));
   };
