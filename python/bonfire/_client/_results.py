@@ -250,7 +250,13 @@ class Sweep:
         import webbrowser
 
         root, token = self._connection.login().split("#")
-        webbrowser.open(f"{root}sweeps/{self.name}#{token}")
+        # Other accounts can read the arguments of a browser, so the token goes through a private file.
+        page = Path.home() / ".cache/bonfire/login.html"
+        page.parent.mkdir(parents=True, exist_ok=True)
+        page.touch(0o600)
+        address = json.dumps(f"{root}sweeps/{self.name}#{token}")
+        page.write_text(f"<script>location.replace({address})</script>", "utf-8")
+        webbrowser.open(page.as_uri())
         return f"{root}sweeps/{self.name}"
 
     def __getitem__(self, index: Any) -> Any:

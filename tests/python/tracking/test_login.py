@@ -1,5 +1,6 @@
 """The login of the pages in a real browser: other ports of the host get nothing, and files still show."""
 
+import os
 import time
 import urllib.error
 import urllib.request
@@ -125,3 +126,18 @@ def test_an_open_page_renews_its_file_key_until_the_login_ends(server, page):
     update_after(31 * 24)
     page.get_by_role("heading", name="Log in").wait_for()
     assert page.evaluate("localStorage.length") == 0
+
+
+def test_the_browser_gets_the_token_in_a_private_file(server, page, tmp_path):
+    opener = tmp_path / "xdg-open"
+    opener.write_text('#!/bin/sh\nprintf %s "$*" > "$HOME/arguments"')
+    opener.chmod(0o755)
+    desktop = os.environ | {"HOME": str(tmp_path), "DISPLAY": ":0", "PATH": f"{tmp_path}:{os.defpath}"}
+    assert server.execute(server.command("open"), desktop).returncode == 0
+
+    file = (tmp_path / "arguments").read_text()
+    assert server.token not in file and os.stat(file).st_mode & 0o777 == 0o600
+    page.goto(server.url)
+    page.evaluate("localStorage.clear()")
+    page.goto(f"file://{file}")
+    page.wait_for_function("location.protocol == 'http:' && localStorage.length > 0")
