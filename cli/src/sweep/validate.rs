@@ -31,6 +31,8 @@ pub struct DatasetSummary {
 /// # Errors
 /// All problems.
 pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<DatasetSummary>, Error> {
+    admit_file(file, &file.spec, None, &Workers::default())?;
+
     let mut file = file.clone();
     let source = find_source(global, &mut file).await?;
     let found = pretrained::find(&file, REPORTER).await?;

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::dataset::{Column, DatasetManifest};
 use crate::meaning::Categories;
-use crate::model::arguments::argument_warnings;
+use crate::model::arguments::{argument_warnings, options_without_value};
 use crate::numerics::precision_note;
 use crate::spec::{Problem, Spec, normalisation_notice, warnings};
 use crate::validate::{
@@ -236,7 +236,7 @@ fn problems_and_warnings(
     workers: &Workers,
 ) -> (Vec<Problem>, Vec<String>) {
     let mut warnings = warnings_from_spec_alone(spec);
-    let mut problems = Vec::new();
+    let mut problems = options_without_value(spec);
     let Some(data) = data else {
         return (problems, warnings);
     };

@@ -73,14 +73,15 @@ def test_a_parameter_that_reaches_no_program_gets_a_warning(tmp_path, script, is
     assert all("get dropout from" in text for text in warnings.values())
 
 
-def test_an_option_that_can_lose_its_value_gets_a_warning(tmp_path):
+def test_an_option_that_can_lose_its_value_is_refused(tmp_path):
     search = grid(kind=["sgd", "adam"])
     search["parameters"]["m"] = {"values": [1], "when": {"kind": ["sgd"]}}
     write_spec(tmp_path, files=[], command=["echo", "loss 1", "--m", "{m}"], metrics=PRINTED, search=search)
     for command in ("validate", "run"):
-        done = subprocess.run([BONFIRE, command, "tune.yaml", "-o", "json"], cwd=tmp_path, capture_output=True)
-        assert done.stderr.count(b"--m stays without its value") == 1, done.stderr
-    assert [warning["topic"] for warning in json.loads(done.stdout)["warnings"]] == ["option-without-value"]
+        done = subprocess.run([BONFIRE, command, "tune.yaml"], cwd=tmp_path, capture_output=True)
+        assert (done.returncode, done.stderr.count(b"--m stays without its value")) == (2, 1), done.stderr
+    write_spec(tmp_path, files=[], command=["echo", "loss 1", ["--m", "{m}"]], metrics=PRINTED, search=search)
+    assert warnings_of(tmp_path, "run", "tune.yaml") == {}
 
 
 def test_a_range_from_0_to_1_and_a_summary_that_matches_get_warnings(tmp_path):

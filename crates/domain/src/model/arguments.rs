@@ -13,7 +13,7 @@ use crate::spec::{
 };
 
 pub use inputs::InputPlaceholders;
-pub use warnings::argument_warnings;
+pub use warnings::{argument_warnings, options_without_value};
 
 /// The program and its arguments for a trial.
 ///

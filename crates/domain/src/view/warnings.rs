@@ -60,10 +60,7 @@ pub(super) fn reported(sweep: &Sweep) -> Vec<WarningDocument> {
 pub(super) fn all(sweep: &Sweep) -> Vec<WarningDocument> {
     let problems = argument_warnings(&sweep.spec).into_iter();
     let of_spec = problems.map(|problem| WarningDocument {
-        topic: match problem.path.as_str() {
-            "command" => "cargo-run".to_owned(),
-            _ => "option-without-value".to_owned(),
-        },
+        topic: "cargo-run".to_owned(),
         text: problem.to_string(),
         trials: Vec::new(),
     });

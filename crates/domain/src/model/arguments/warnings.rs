@@ -1,13 +1,11 @@
-//! Warns about probable mistakes in `command`.
+//! Finds mistakes in `command`.
 
 use bonfire_search::{Condition, Parameter};
 
 use crate::spec::{Piece, Problem, Spec, parameter_names, pieces};
 
 pub fn argument_warnings(spec: &Spec) -> Vec<Problem> {
-    let mut warnings = options_without_value(spec);
-    warnings.extend(cargo_run_warning(spec));
-    warnings
+    cargo_run_warning(spec).into_iter().collect()
 }
 
 fn cargo_run_warning(spec: &Spec) -> Option<Problem> {
@@ -24,17 +22,17 @@ fn cargo_run_warning(spec: &Spec) -> Option<Problem> {
     matches!(subcommand, "run" | "r").then(|| Problem::at_path("command", message))
 }
 
-/// Warns about options that may lose their value. In a trial that lacks a conditional parameter, an
+/// The options that may lose their value. In a trial that lacks a conditional parameter, an
 /// argument that names the parameter is left out. An option before that argument stays, and so
 /// takes the next argument as its value.
-fn options_without_value(spec: &Spec) -> Vec<Problem> {
+pub fn options_without_value(spec: &Spec) -> Vec<Problem> {
     let (Some(program), Some(search)) = (&spec.program, &spec.search) else {
         return Vec::new();
     };
 
     let names = parameter_names(spec);
     let parameters = search.space.parameters();
-    let mut warnings = Vec::new();
+    let mut problems = Vec::new();
     for (index, item) in program.items().into_iter().enumerate() {
         let Some(option) = item
             .start
@@ -61,10 +59,10 @@ fn options_without_value(spec: &Spec) -> Vec<Problem> {
             let message = format!(
                 "in trials without the conditional parameter {absent}, this argument is left out, and {option} stays without its value: {remedy}"
             );
-            warnings.push(Problem::at_path(format!("command[{index}]"), message));
+            problems.push(Problem::at_path(format!("command[{index}]"), message));
         }
     }
-    warnings
+    problems
 }
 
 /// How to keep `option` from staying without its `value`. `None` if the two arguments are not an
@@ -123,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_options_that_can_lose_their_value_get_a_warning() {
+    fn only_options_that_can_lose_their_value_are_found() {
         for (arguments, expected) in [
             ("--m, '{m}'", Some("write [--m, \"{m}\"]")),
             ("-m, '{m}e-3', --kind, '{kind}'", Some("-m stays")),
@@ -140,7 +138,7 @@ mod tests {
                  limit: {{ trials: 2 }}\n  parameters:\n    kind: {{ values: [sgd, adam] }}\n    \
                  m: {{ values: [1, 2], when: {{ kind: [sgd] }} }}\n    always: {{ values: [1, 2], when: {{ kind: [sgd, adam] }} }}\n"
             );
-            let found = argument_warnings(&crate::spec::check(text.as_bytes(), &[]).unwrap());
+            let found = options_without_value(&crate::spec::check(text.as_bytes(), &[]).unwrap());
             assert_eq!(found.len(), usize::from(expected.is_some()), "{arguments}");
             if let Some(expected) = expected {
                 assert_eq!(found[0].path, "command[2]");
