@@ -49,6 +49,8 @@ if "BONFIRE_OBSERVE" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_observe")
 if "BONFIRE_THREADS" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_threads")
+if "BONFIRE_GPUS" in os.environ and sys.hexversion >= 0x03090000:
+    __import__("bonfire_gpus")
 if "BONFIRE_RESUME" in os.environ and sys.hexversion >= 0x03070000:
     __import__("bonfire_restored_paths")
 if "BONFIRE_STOP" in os.environ and sys.hexversion >= 0x03070000:

@@ -26,8 +26,8 @@ use crate::save::lag::ValueToSave;
 use crate::save::watch::{CheckpointActivity, ProgramExitKind};
 use crate::shells::SuspendedShells;
 use crate::start::child::signal_delay;
+use crate::start::keep_container_files;
 use crate::start::running::RunningProgram;
-use crate::start::warn_of_lost_files;
 use crate::team::{CHECK_INTERVAL, TeamMembership};
 
 /// How long after the order to end a worker other than the first may take to begin a checkpoint.
@@ -89,9 +89,10 @@ impl ProgramSupervisor<'_> {
         }
 
         let _storing = self.trial.outbox.storing();
-        if let Some(root) = self.running.child.container_root()
-            && let Some(text) = warn_of_lost_files(root, &self.running.folder.home)
+        if let Some((root, since)) = self.running.child.container_root()
+            && let Err(error) = keep_container_files(&root, since, &self.running.folder.home)
         {
+            let text = format!("cannot keep the files that are in the container: {error}");
             self.trial.outbox.warn("lost-files", &text);
         }
 

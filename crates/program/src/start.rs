@@ -36,6 +36,7 @@ use self::child::{ChildProcess, decide_end};
 use self::container::ContainerLauncher;
 use self::preloader::PythonPreloader;
 use self::running::RunningProgram;
+use self::script_checks::ScriptFindings;
 use crate::affinity::ClaimedCores;
 use crate::attach::AttachedClients;
 use crate::error::io_failed;
@@ -54,7 +55,7 @@ use crate::team::link::MemberLink;
 use crate::team::machines::ColocatedMembers;
 use crate::team::{LinkCancellation, TeamMembership};
 
-pub(super) use self::container::warn_of_lost_files;
+pub(super) use self::container::keep_container_files;
 
 /// Environment variable with the address for MLflow's client.
 const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
@@ -71,6 +72,8 @@ struct ProgramLaunch<'a> {
     local: &'a LocalProgram,
     folder: AttemptFolder,
     machine: ColocatedMembers,
+    /// Empty if the attempt has only one member.
+    scripts: ScriptFindings,
     variables: Variables,
     /// The variables that the spec names, with the values from before bonfire added its own
     /// variables.
@@ -228,6 +231,13 @@ impl<'a> ProgramLaunch<'a> {
 
         variables.let_ranks_divide(program, local.threads);
         variables.0.extend(local.gpu_variables.iter().cloned());
+        // For `bonfire_gpus.py`, since the program may overwrite the variable.
+        if let Some(gpus) = variables.0.get("CUDA_VISIBLE_DEVICES").cloned()
+            && !gpus.is_empty()
+        {
+            variables.0.insert("BONFIRE_GPUS".to_owned(), gpus);
+        }
+
         // A program may use its own MLflow server.
         if !variables.0.contains_key(MLFLOW_URI) {
             variables.0.extend(local.mlflow_variables.iter().cloned());
@@ -256,6 +266,12 @@ impl<'a> ProgramLaunch<'a> {
             }
         }
 
+        let scripts = if trial.begin.order.members.len() > 1 {
+            ScriptFindings::of(program, local.archive.as_ref())
+        } else {
+            ScriptFindings::default()
+        };
+
         Ok(ProgramLaunch {
             trial,
             program,
@@ -263,6 +279,7 @@ impl<'a> ProgramLaunch<'a> {
             local,
             folder,
             machine: ColocatedMembers::alone(),
+            scripts,
             variables,
             spec_variables,
             secrets,

@@ -1,5 +1,6 @@
 """Workers with hundreds of slots and several GPUs, and trials with several processes."""
 
+import re
 import sys
 from pathlib import Path
 
@@ -18,6 +19,18 @@ if os.fork() + os.fork() == 0:
         file.write(str(os.getpid()))
 while not os.path.exists(sys.argv[1]):
     time.sleep(0.1)
+"""
+# It records what CUDA would find in the variable: at its start, and after each value that it sets.
+SETS_GPUS = """
+import ctypes, os, sys
+getenv = ctypes.CDLL(None).getenv
+getenv.restype = ctypes.c_char_p
+seen = [getenv(b"CUDA_VISIBLE_DEVICES")]
+for value in ["0", "1,0", "7", "0,1,2,3", "-1"]:
+    os.environ["CUDA_VISIBLE_DEVICES"] = value
+    assert os.environ["CUDA_VISIBLE_DEVICES"] == value
+    seen.append(getenv(b"CUDA_VISIBLE_DEVICES"))
+open(sys.argv[1], "wb").write(b" ".join(seen))
 """
 # No variable tells these ranks what they are. The second one chooses its threads itself.
 RANKS = """
@@ -110,6 +123,15 @@ def test_shared_pages_count_once_and_another_gpu_is_warned_of(lab):
     assert 200e6 < points[-1]["value"] < 300e6
     (lab.folder / "forks.end").touch()
     lab.complete("forks")
+
+
+def test_a_script_that_chooses_gpus_by_number_stays_on_those_of_its_trial(lab):
+    (lab.folder / "sets.py").write_text(SETS_GPUS)
+    lab.start("m", 4, "--gpus=2,3")
+    lab.submit("sets", f"CUDA_VISIBLE_DEVICES=1 {sys.executable} $1.py $1.seen", resources={"gpu": 2})
+    assert lab.complete("sets") == ["m GPU-2a,GPU-3a"]
+    seen = re.sub(r"GPU-|a-of-[^, ]*", "", (lab.folder / "sets.seen").read_text())
+    assert seen.split() == ["3", "2", "3,2", "2", "2,3", "-1"]
 
 
 def test_ranks_divide_the_threads_unless_the_spec_or_the_script_sets_them(lab):

@@ -132,13 +132,16 @@ def test_a_shared_folder_is_saved_and_kept_once(running, tmp_path):
     assert sorted(os.listdir(tmp_path / "kept")) == ["result-0", "result-1", "result-2"]
 
 
-@pytest.mark.parametrize("workdir", [None, "separate", "shared"])
-def test_only_a_spec_that_says_nothing_gets_advice_to_share(running, tmp_path, workdir):
+@pytest.mark.parametrize(
+    ("workdir", "loads_best", "folders"), [(None, True, 1), (None, False, 2), ("separate", True, 2), ("shared", False, 1)]
+)
+def test_processes_that_read_each_others_files_share_a_folder(running, tmp_path, workdir, loads_best, folders):
     settings = {"workdir": workdir} if workdir else {}
-    sweep = submit(running, tmp_path, "load_best_model_at_end = True", resources={"workers": 2}, **settings)
-    wait_for(running, sweep, "completed")
-    warnings = json.loads(running.run("sweep", "show", sweep, "-o", "json")).get("warnings", [])
-    assert [one["topic"] for one in warnings] == ([] if workdir else ["shared-workdir"])
+    script = f"import os\nload_best_model_at_end = {loads_best}\nprint('works in', os.getcwd())"
+    sweep = submit(running, tmp_path, script, resources={"workers": 2}, **settings)
+    used = re.findall(r"works in (\S+)", wait_for(running, sweep, "completed"))
+    assert (len(used), len(set(used))) == (2, folders)
+    assert "warnings" not in json.loads(running.run("sweep", "show", sweep, "-o", "json"))
 
 
 def test_checkpoints_of_a_run_by_hand_reach_no_trial(running, tmp_path):

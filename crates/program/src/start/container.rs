@@ -5,6 +5,6 @@ mod lost_files;
 mod running;
 mod trial;
 
-pub use self::lost_files::warn_of_lost_files;
+pub use self::lost_files::keep_container_files;
 pub use self::running::RunningContainer;
 pub use self::trial::ContainerLauncher;

@@ -9,7 +9,7 @@ use std::process::Command;
 use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::model::arguments::json_for_yaml;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::spec::{Spec, Workdir};
+use bonfire_domain::spec::Spec;
 use bonfire_domain::view::{parameters_json, value_json};
 use bonfire_launch::parameter_file::ParameterFile;
 use bonfire_runtime::protocol::spool::{note_sent, versions_below};
@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::environment::SetupEnvironment;
 use super::preloader::PythonPreloader;
-use super::{ProgramLaunch, RESUME, group, run_to_end, script_checks, set_path};
+use super::{ProgramLaunch, RESUME, group, run_to_end, set_path};
 use crate::error::{io_failed, root_cause};
 use crate::folder::{self, CheckpointOrigin};
 use crate::here;
@@ -86,10 +86,9 @@ impl ProgramLaunch<'_> {
             shared.map_err(io_failed("use the shared working directory"))?;
         }
 
-        let members = trial.begin.order.members.len();
-        if members > 1 && trial.is_reporter() {
-            let is_split = self.machine.members < members;
-            script_checks::warn(trial, self.program, &self.folder.work, is_split);
+        if trial.is_reporter() {
+            let is_split = self.machine.members < trial.begin.order.members.len();
+            self.scripts.report(trial, self.program, is_split);
         }
 
         let origin = self.restore(&mut link)?;
@@ -233,7 +232,7 @@ impl ProgramLaunch<'_> {
     }
 
     pub(super) fn is_shared(&self) -> bool {
-        matches!(self.program.workdir, Some(Workdir::Shared | Workdir::Here))
+        self.scripts.shares_workdir(self.program)
     }
 
     fn fill(

@@ -1,15 +1,16 @@
 //! Finds lines in a program's files that work under `torchrun`, but give wrong results with the
 //! folders or variables of a trial.
 
-use std::fs;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 
 use bonfire_domain::spec::{Program, Workdir};
 use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::protocol::frames::LocalBlob;
 
-/// Limits of the search: the number of entries in the working directory, and the size of a file
-/// that is read.
-const ENTRIES_MAX: usize = 5_000;
+/// Limits of the search: the number of files that are read, and the size of each.
+const SOURCES_MAX: usize = 5_000;
 const SOURCE_BYTES_MAX: u64 = 256 << 10;
 const SOURCE_EXTENSIONS: [&str; 6] = ["py", "sh", "yaml", "yml", "json", "toml"];
 
@@ -29,51 +30,90 @@ const LOAD_CALLS: [&str; 4] = ["load(", "load_state(", "load_file(", "from_pretr
 const WRITE_MODES: [&str; 6] = ["'w'", "\"w\"", "'wb'", "\"wb\"", "'a'", "\"a\""];
 const LINES_AFTER_BARRIER: usize = 5;
 
-/// Must be called on the first of several members. `is_split`: whether the members are on several
-/// machines.
-pub fn warn(trial: &Trial<'_>, program: &Program, work: &Path, is_split: bool) {
-    let command = ("the command".to_owned(), program.command.join(" "));
-    let sources: Vec<(String, String)> = [command].into_iter().chain(sources(work)).collect();
-    let mut signs = sources.iter();
-    let sign = signs.find_map(|(name, text)| Some((name, reads_files_of_others(text)?)));
-    let problem = match program.workdir {
-        None => Some((
-            "shared-workdir",
-            "each has a working directory of its own: add workdir: shared to the spec, or workdir: separate if that is right",
-        )),
-        Some(Workdir::Shared) if is_split => Some((
-            "split-workdir",
-            "those on other machines have another working directory: choose one machine with resources.labels, or write to a disk that all share",
-        )),
-        Some(_) => None,
-    };
-    if let Some(((name, sign), (topic, problem))) = sign.zip(problem) {
-        let text = format!(
-            "processes seem to read what another one writes ({sign} in {name}), but {problem}"
-        );
-        trial.outbox.warn(topic, &text);
+/// What the command and the uploaded scripts show. All members of a trial find the same.
+#[derive(Default)]
+pub struct ScriptFindings {
+    /// Why processes seem to read what another one writes, such as `a load after a barrier in a.py`.
+    shared_files: Option<String>,
+    /// The script that hides the other workers from `accelerate launch`.
+    hides_workers: Option<String>,
+}
+
+impl ScriptFindings {
+    pub fn of(program: &Program, archive: Option<&LocalBlob>) -> ScriptFindings {
+        let mut findings = ScriptFindings::default();
+        findings.add("the command", &program.command.join(" "));
+        if let Some(archive) = archive {
+            // An archive that cannot be read fails the attempt when it is unpacked.
+            let _ = findings.add_archive(&archive.path);
+        }
+        findings
     }
-    if let Some((name, _)) = sources.iter().find(|(_, text)| hides_workers(text)) {
-        let text = format!(
-            "{name} replaces PYTHONPATH, so accelerate launch may train a separate model on each worker: add :$PYTHONPATH to the value"
-        );
-        trial.outbox.warn("accelerate", &text);
+
+    /// Whether the processes on a machine get the same working directory.
+    pub fn shares_workdir(&self, program: &Program) -> bool {
+        match program.workdir {
+            Some(Workdir::Shared | Workdir::Here) => true,
+            Some(Workdir::Separate) => false,
+            None => self.shared_files.is_some(),
+        }
+    }
+
+    /// Must be called on the first member. `is_split`: whether the members are on several machines.
+    pub fn report(&self, trial: &Trial<'_>, program: &Program, is_split: bool) {
+        if let Some(sign) = &self.shared_files
+            && matches!(program.workdir, None | Some(Workdir::Shared))
+        {
+            let reads = format!("processes seem to read what another one writes ({sign})");
+            if is_split {
+                let text = format!(
+                    "{reads}, but those on other machines have another working directory: choose one machine with resources.labels, or write to a disk that all share"
+                );
+                trial.outbox.warn("split-workdir", &text);
+            } else if program.workdir.is_none() {
+                eprintln!("{reads}, so they share their working directory");
+            }
+        }
+
+        if let Some(name) = &self.hides_workers {
+            let text = format!(
+                "{name} replaces PYTHONPATH, so accelerate launch may train a separate model on each worker: add :$PYTHONPATH to the value"
+            );
+            trial.outbox.warn("accelerate", &text);
+        }
+    }
+
+    fn add_archive(&mut self, path: &Path) -> io::Result<()> {
+        let mut archive = tar::Archive::new(zstd::Decoder::new(File::open(path)?)?);
+        let sources = archive.entries()?.map_while(Result::ok).filter(|entry| {
+            entry.size() <= SOURCE_BYTES_MAX && entry.path().is_ok_and(|path| is_source(&path))
+        });
+        for mut entry in sources.take(SOURCES_MAX) {
+            let mut bytes = Vec::new();
+            entry.read_to_end(&mut bytes)?;
+            let name = entry.path()?.display().to_string();
+            self.add(&name, &String::from_utf8_lossy(&bytes));
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, name: &str, text: &str) {
+        if self.shared_files.is_none() {
+            self.shared_files = reads_files_of_others(text).map(|sign| format!("{sign} in {name}"));
+        }
+        if self.hides_workers.is_none() && hides_workers(text) {
+            self.hides_workers = Some(name.to_owned());
+        }
     }
 }
 
-/// The names and texts of scripts and configuration files.
-fn sources(work: &Path) -> impl Iterator<Item = (String, String)> {
-    let mut walk = ignore::WalkBuilder::new(work);
-    walk.standard_filters(false).hidden(true);
-    walk.filter_entry(|entry| !entry.path().join("pyvenv.cfg").exists());
-    let entries = walk.sort_by_file_name(Ord::cmp).build().flatten();
-    entries.take(ENTRIES_MAX).filter_map(move |entry| {
-        let path = entry.path();
-        let is_source = SOURCE_EXTENSIONS.contains(&path.extension()?.to_str()?);
-        let is_read = is_source && entry.metadata().ok()?.len() <= SOURCE_BYTES_MAX;
-        let text = is_read.then(|| fs::read_to_string(path))?.ok()?;
-        Some((path.strip_prefix(work).ok()?.display().to_string(), text))
-    })
+/// Whether a file is a script or has settings, and is not hidden.
+fn is_source(path: &Path) -> bool {
+    let is_hidden = path
+        .iter()
+        .any(|name| name != "." && name.as_encoded_bytes().starts_with(b"."));
+    let extension = path.extension().and_then(|extension| extension.to_str());
+    !is_hidden && extension.is_some_and(|extension| SOURCE_EXTENSIONS.contains(&extension))
 }
 
 fn code_lines(text: &str) -> Vec<&str> {

@@ -30,19 +30,14 @@ const SKIPPED_NAMES: [&str; 2] = ["site-packages", "__pycache__"];
 const COPIES: &str = "container";
 
 /// Copies the files that the program has written into its container, so that they become outputs.
-/// Returns the text of a warning if that fails.
 ///
 /// - `root`: the root folder of a container that still runs, below `/proc/PID`.
 /// - `since`: when the container was started.
-pub fn warn_of_lost_files((root, since): (PathBuf, SystemTime), home: &Path) -> Option<String> {
-    let error = copy_new_files(&root, since, &home.join(COPIES)).err()?;
-    Some(format!(
-        "cannot keep the files that the program has written into its container: {error}"
-    ))
-}
-
-/// Copies as many files as possible, and returns the first error.
-fn copy_new_files(root: &Path, since: SystemTime, to: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// The first file that cannot be copied. The other files are copied all the same.
+pub fn keep_container_files(root: &Path, since: SystemTime, home: &Path) -> io::Result<()> {
+    let to = home.join(COPIES);
     let mounts = match fs::read_to_string(root.with_file_name("mountinfo")) {
         Ok(mountinfo) => lasting_mounts(&mountinfo),
         // The container has ended in the meantime.
@@ -54,7 +49,7 @@ fn copy_new_files(root: &Path, since: SystemTime, to: &Path) -> io::Result<()> {
     let mut result = Ok(());
     for name in new_files(root, since, is_skipped) {
         let copy = to.join(&name);
-        let copied = fs::create_dir_all(copy.parent().unwrap_or(to))
+        let copied = fs::create_dir_all(copy.parent().unwrap_or(&to))
             .and_then(|()| fs::copy(root.join(&name), &copy))
             .map_err(|error| io::Error::other(format!("/{}: {error}", name.display())));
         result = result.and(copied.map(drop));

@@ -120,7 +120,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::custom(
         "workdir",
         FieldType::choice(&["separate", "shared", "here"]),
-        "shared: the processes of a trial on one machine have the same working directory, as under torchrun. here: trials run in the project's own folder, with the variables of the shell. Default: separate, with a warning if the program seems to need a shared one",
+        "shared: the processes of a trial on one machine have the same working directory, as under torchrun. here: trials run in the project's own folder, with the variables of the shell. Default: shared if the processes seem to read each other's files, otherwise separate",
         |s| get(&s.program.as_ref()?.workdir?),
         accessors!(program?.workdir).1,
     ),
