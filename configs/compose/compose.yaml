@@ -3,7 +3,7 @@
 name: bonfire
 
 x-image: &image
-  image: ${BONFIRE_IMAGE:-bonfire:0.6.0}
+  image: ${BONFIRE_IMAGE:-bonfire:0.7.0}
 
 services:
   coordinator:

@@ -36,7 +36,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: coordinator
-          image: bonfire:0.6.0
+          image: bonfire:0.7.0
           command: [bonfire, coordinator, --config, /etc/bonfire/coordinator.toml]
           env: [{ name: HOME, value: /tmp }] # for the cache of kubectl
           ports: [{ containerPort: 7400 }]

@@ -13,7 +13,7 @@ spec:
     seccompProfile: { type: RuntimeDefault }
   containers:
     - name: worker
-      image: bonfire:0.6.0
+      image: bonfire:0.7.0
       env: [{ name: HOME, value: /tmp }, { name: USER, value: bonfire }] # PyTorch needs a name, also if the image has none
       resources:
         requests: { ephemeral-storage: 20Gi } # the cache may grow to this; add what your trials write

@@ -19,7 +19,7 @@ Message = dict[str, Any]
 """A line of the output. It has `kind` and `text`; docs/reference/interfaces.md lists the other fields."""
 
 # That of the command, in the root Cargo.toml. A test compares the two.
-_VERSION = "0.6.0"
+_VERSION = "0.7.0"
 # Exit codes.
 _INVALID = 2
 NOT_FOUND = 3
