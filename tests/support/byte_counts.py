@@ -67,9 +67,7 @@ class CountedFleet:
         self.workers: list[CountedWorker] = []
         self.ends: list[Callable[[], None]] = []
 
-    def counted_worker(
-        self, name: str, cache: int = 20 << 30, binary: str = BONFIRE, is_forked: bool = False
-    ) -> CountedWorker:
+    def counted_worker(self, name: str, cache: int = 20 << 30, is_forked: bool = False) -> CountedWorker:
         """Starts a worker with one slot. It has the cache of an earlier one with this name.
 
         With `is_forked`, its relay has a process of its own, and its trials the lowest priority. Otherwise, many
@@ -82,7 +80,7 @@ class CountedFleet:
         self.ends += [relay_task.kill if is_forked else worker.shutdown, worker.server_close]
         settings = {"name": name, "cache_bytes_max": cache} | ({"executor.nice": 19} if is_forked else {})
         words = self.running.worker_words(self.folder / name, worker.address, **settings)
-        worker.process = self.running.spawn(name, *words, launcher=["env", f"BONFIRE_HOLD={self.folder}", binary])
+        worker.process = self.running.spawn(name, *words, launcher=["env", f"BONFIRE_HOLD={self.folder}", BONFIRE])
         self.running.others.append(self.running.processes.pop(name))
         self.workers.append(worker)
         wait_until(lambda: worker.downloaded or worker.process.poll() is not None, 120, details=self.running.logs)

@@ -15,7 +15,7 @@ import pytest
 
 from large_state import MIB, TRIALS, chunk_sizes, write_log
 from support.coordinators import coordinators
-from support.paths import BONFIRE, RELEASED
+from support.paths import BONFIRE
 from support.stores import StoreFleet, moto
 from support.waiting import wait_until
 
@@ -163,40 +163,6 @@ def test_only_the_best_trials_keep_their_checkpoints(fleet):
         return sum(size for name, size in fleet.objects("blobs/").items() if files not in name)
 
     wait_until(lambda: stored() == sweep["space"]["bytes"], 60, details=lambda: (stored(), sweep["space"]))
-
-
-@pytest.mark.released(commit="84c50d59")
-def test_released_coordinators_do_not_ignore_the_setting(tmp_path, monkeypatch):
-    spec = write(tmp_path, NOOP | {"checkpoint": {"keep": {"trials": 1}}})
-    with coordinators(tmp_path) as three:
-
-        def refusal():
-            done = subprocess.run(three.command("sweep", "submit", spec), capture_output=True, text=True)
-            assert done.returncode == 2, done.stderr
-            return done.stderr
-
-        def restart(port, binary):
-            three.kill(port)
-            with monkeypatch.context() as patched:
-                patched.setattr("support.coordinators.Coordinators.binary", binary)
-                three.start(port)
-
-        old = min(set(three.ports) - {three.leader()})
-        restart(old, RELEASED)
-        three.wait()
-        assert f"127.0.0.1:{old} is an older version of bonfire, and would ignore checkpoint.keep.trials" in refusal()
-        # While it is away, the sweep is accepted. Then it must not follow.
-        three.kill(old)
-        three.run("sweep", "submit", spec)
-        restart(old, RELEASED)
-        assert three.processes[old].wait(120) == 1
-        assert "another version of bonfire" in (tmp_path / f"{old}.log").read_text()
-    (tmp_path / "alone").mkdir()
-    with monkeypatch.context() as patched:
-        patched.setattr("support.coordinators.Coordinators.binary", RELEASED)
-        with coordinators(tmp_path / "alone", count=1) as three:
-            patched.undo()
-            assert "the coordinator is an older version" in refusal()
 
 
 def large_fleet(fleet, terabytes, grows=True):

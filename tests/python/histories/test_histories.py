@@ -87,7 +87,7 @@ def test_histories(first_seed, store_port):
             break
 
 
-@pytest.mark.released(commit="any")
+@pytest.mark.released
 @pytest.mark.parametrize("seed", [0, 3])
 def test_a_history_with_an_upgrade(seed, store_port):
     check(seed, 8, store_port)

@@ -1,19 +1,12 @@
 """Trees on columns with many small categories, and trials that share their bins."""
 
-import json
-import re
-import subprocess
-
 import numpy as np
 import pandas as pd
 import pytest
 
 from judges import boosting
 from judges.kinds import Case
-from support.coordinators import coordinators
 from support.fleet import fleet
-from support.paths import BONFIRE, RELEASED
-from support.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -97,52 +90,3 @@ def test_trials_share_only_bins_that_they_would_make_themselves(case):
         assert count == 1 and trees != first[1], other
         # The first bins were freed meanwhile.
         assert train() == first, other
-
-
-@pytest.mark.parametrize("older", ["worker", "coordinator"])
-@pytest.mark.released(commit="84c50d59")
-def test_a_spec_runs_on_a_fleet_with_released_parts(tmp_path, monkeypatch, older):
-    products(40, 12, effect=10).to_csv(tmp_path / "rows.csv", index=False)
-    spec = {"kind": "sweep", "version": 1, "name": "a", "task": "regression", "model": {"kind": "trees"}}
-    spec |= {"data": {"dataset": "rows.csv", "label": "label"}, "train": {"epochs": 3}}
-    (tmp_path / "a.yaml").write_text(json.dumps(spec))
-    with monkeypatch.context() as patched:
-        if older == "coordinator":
-            patched.setattr("support.coordinators.Coordinators.binary", RELEASED)
-        with coordinators(tmp_path, count=1) as one:
-            patched.setattr("support.coordinators.Coordinators.binary", RELEASED)
-            one.worker("old")
-            patched.undo()
-
-            def states():
-                return [worker["state"] for worker in json.loads(one.run("fleet", "status", "-o", "json"))["workers"]]
-
-            wait_until(lambda: states() == ["ready"])
-            run = one.command("run", str(tmp_path / "a.yaml"))
-            done = subprocess.run(run, capture_output=True, text=True, timeout=120)
-            assert done.returncode == 0, done.stderr
-            assert re.search(f"{older}.* is an older version of bonfire, so trees learn little", done.stderr)
-            if older == "coordinator":
-                done = subprocess.run([*run, "--set=train.small_categories=true"], capture_output=True, text=True)
-                assert done.returncode == 2 and "would ignore train.small_categories" in done.stderr
-
-
-@pytest.mark.parametrize("asks_release", [False, pytest.param(True, marks=pytest.mark.released(commit="any"))])
-def test_the_export_has_no_setting_that_a_released_server_would_refuse(tmp_path, asks_release):
-    products(17, 9, 10).to_csv(tmp_path / "rows.csv", index=False)
-    spec = {"kind": "sweep", "version": 1, "name": "a", "task": "regression", "model": {"kind": "trees"}}
-    spec |= {"data": {"dataset": "rows.csv", "label": "label"}, "train": {"epochs": 3}}
-    (tmp_path / "a.yaml").write_text(json.dumps(spec))
-
-    def run(*arguments, binary=BONFIRE):
-        return subprocess.check_output([binary, *arguments], cwd=tmp_path)
-
-    run("run", "a.yaml")
-    assert json.loads(run("trial", "show", "best", "-o", "json"))["spec"]["train"]["small_categories"]
-    run("checkpoint", "export", "best", "a.safetensors")
-    assert "small_categories" not in (tmp_path / "a.json").read_text()
-    assert "offsets" not in (tmp_path / "a.json").read_text()
-    if asks_release:
-        run("predict", "a.safetensors", "rows.csv", "new.csv")
-        run("predict", "a.safetensors", "rows.csv", "old.csv", binary=RELEASED)
-        assert (tmp_path / "old.csv").read_text() == (tmp_path / "new.csv").read_text()

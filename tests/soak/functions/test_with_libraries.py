@@ -1,4 +1,4 @@
-"""Functions with PyTorch and Lightning, and with a variable of several GB, in containers, and on a released worker."""
+"""Functions with PyTorch and Lightning, with a variable of several GB, and in containers."""
 
 import importlib
 import json
@@ -11,7 +11,6 @@ import pytest
 
 from support import images, needs
 from support.fleet import fleet
-from support.paths import BONFIRE, RELEASED
 from support.python_module import VARIABLES
 
 GRID = 'goal="maximize", sampler="grid"'
@@ -112,19 +111,15 @@ print(json.dumps([sorted(trials.value - table.sum()), {{name: float(found[name])
     assert mib["memory"] < 200 and mib["disk"] < MIB + 100 and mib["left"] < 100
 
 
-@pytest.mark.parametrize(
-    "place", ["container", "shared folder", pytest.param("released worker", marks=pytest.mark.released(commit="any"))]
-)
+@pytest.mark.parametrize("place", ["container", "shared folder"])
 def test_a_trial_elsewhere_continues_with_its_modules_and_files(run, tmp_path, place):
-    options, binary = {"files": [f"../{tmp_path.name}-data"]}, BONFIRE
+    options = {"files": [f"../{tmp_path.name}-data"]}
     if place == "container":
         needs.apptainer()
         images.save(tmp_path / "image.tar", *images.image("one", python=True))
         options["spec"] = {"image": "image.tar"}
-    elif place == "shared folder":
-        options |= {"workers": 2, "spec": {"workdir": "shared"}}
     else:
-        binary = RELEASED
+        options |= {"workers": 2, "spec": {"workdir": "shared"}}
     data = tmp_path.with_name(f"{tmp_path.name}-data")
     data.mkdir()
     (data / "rows").write_text("100")
@@ -142,7 +137,7 @@ def train(x):
         bonfire.save(own)
         yield SCALE * x + epoch + int(Path("../{data.name}/rows").read_text())
 """)
-    with fleet(tmp_path / "fleet", "--slots", "2", binary=binary) as running:
+    with fleet(tmp_path / "fleet", "--slots", "2") as running:
         options |= {"coordinator": running.url, "token_file": str(running.data / "token")}
         text = f"""
 import training

@@ -1,4 +1,4 @@
-"""Built-in models on large data: downloads, workers that come and go, sorted rows, and released versions."""
+"""Built-in models on large data: downloads, workers that come and go, and sorted rows."""
 
 import json
 import os
@@ -11,7 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from support.byte_counts import counted_fleet, write_images
-from support.paths import BONFIRE, RELEASED
+from support.paths import BONFIRE
 from support.waiting import wait_until
 
 WORKERS = int(os.environ.get("BONFIRE_SHARDING_WORKERS", "64"))
@@ -136,8 +136,8 @@ def test_the_members_send_the_targets_of_a_language_model(tmp_path):
         assert fleet.finish(fleet.submit(text | {"resources": {"workers": 2}})) == expected
 
 
-def command(binary, folder, *arguments):
-    done = subprocess.run([binary, *arguments, "--data", "results"], cwd=folder, capture_output=True, text=True)
+def command(folder, *arguments):
+    done = subprocess.run([BONFIRE, *arguments, "--data", "results"], cwd=folder, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
@@ -159,42 +159,10 @@ def test_sorted_rows_train_as_well_as_shuffled_ones(tmp_path):
         wanted = spec(1, f"./{name}.parquet", batch=128, rows_version=version) | {"optimizer": {"lr": 0.02}}
         wanted["data"] |= {"image": {"column": "image", "shape": [1, 16, 16]}, "shuffle": shuffle}
         write_spec(tmp_path, wanted)
-        command(BONFIRE, tmp_path, "run", "s.yaml")
-        return json.loads(command(BONFIRE, tmp_path, "trial", "show", "last/0", "-o", "json"))["value"]
+        command(tmp_path, "run", "s.yaml")
+        return json.loads(command(tmp_path, "trial", "show", "last/0", "-o", "json"))["value"]
 
     # Windows of a third and a half of the rows stand for data of gigabytes.
     shuffled, lanes, blocks = accuracy("shuffled", "auto", 1), accuracy("sorted", 8, 2), accuracy("sorted", 8, 1)
     print(f"accuracy: {shuffled:.3f} if shuffled; if sorted, {lanes:.3f}, and {blocks:.3f} in version 1")
     assert lanes > shuffled - 0.02 > blocks
-
-
-@pytest.mark.released(commit="84c50d59")
-def test_a_released_sweep_keeps_its_order_when_it_is_resumed_and_forked(tmp_path):
-    write_images(tmp_path / "rows.parquet", 10_400, SIDE)
-
-    def weights(name, first, then):
-        folder = tmp_path / name
-        wanted = spec(1, "../rows.parquet", batch=500, virtual_shards=4) | {"schedule": {"kind": "constant"}}
-        write_spec(folder, wanted | {"checkpoint": {"keep": {"last": 5}}})
-        command(first, folder, "run", "s.yaml")
-        command(then, folder, "run", "s.yaml", "--resume", "--set=train.epochs=2")
-        command(then, folder, "trial", "fork", "last/0@17", "--set=optimizer.lr=0.0001")
-        for trial in [0, 1]:
-            command(then, folder, "checkpoint", "export", f"last/{trial}@34", f"{trial}.safetensors")
-        files = [(folder / f"{trial}.safetensors").read_bytes() for trial in [0, 1]]
-        return [file[8 + int.from_bytes(file[:8], "little") :] for file in files]
-
-    expected = weights("released", RELEASED, RELEASED)
-    assert weights("upgraded", RELEASED, BONFIRE) == expected
-    assert weights("new", BONFIRE, BONFIRE)[0] != expected[0]
-
-
-@pytest.mark.released(commit="84c50d59")
-def test_a_released_worker_gets_only_rows_of_version_1(tmp_path):
-    with counted_fleet(tmp_path) as fleet:
-        add_rows(fleet, 10_400)
-        expected = on_one_worker(fleet, spec(1, virtual_shards=2, rows_version=1))
-        fleet.counted_worker("released", binary=RELEASED)
-        waiting = fleet.submit(spec(1))
-        wait_until(lambda: "train.rows_version" in fleet.run("sweep", "show", waiting), 120, details=fleet.running.logs)
-        assert fleet.finish(fleet.submit(spec(1, virtual_shards=2, rows_version=1)))[1] == expected[1]

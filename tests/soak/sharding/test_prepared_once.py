@@ -6,7 +6,6 @@ import pytest
 
 from support import tiny_networks
 from support.byte_counts import counted_fleet
-from support.paths import RELEASED
 from support.preparing import PHOTOGRAPHS, SLOW, TABLE, add_photographs, add_table, on_workers, start_workers, wait_for
 from support.waiting import wait_until
 
@@ -18,14 +17,10 @@ def fleet(tmp_path):
 
 
 def prepare_alone(fleet, spec):
-    """Deletes all prepared rows, and lets one worker prepare them again: a released one, if there is one."""
+    """Deletes all prepared rows, and lets one worker prepare them again."""
     for sweep in fleet.show("sweep", "list"):
         fleet.run("sweep", "delete", sweep["sweep"])
     assert fleet.show("gc")["prepared_bytes"] > 0
-    if RELEASED:
-        for worker in fleet.workers:
-            worker.stop()
-        fleet.counted_worker("released", binary=RELEASED)
     return fleet.finish(fleet.submit(on_workers(spec, 1)))
 
 
@@ -97,12 +92,3 @@ def test_the_download_of_a_checkpoint_is_shown(fleet):
     second.rate = None
     fleet.hold.release()
     fleet.finish(sweep)
-
-
-@pytest.mark.released(commit="84c50d59")
-def test_workers_of_a_released_coordinator_prepare_without_leases(tmp_path, monkeypatch):
-    monkeypatch.setattr("support.coordinators.Coordinators.binary", RELEASED)
-    with counted_fleet(tmp_path) as fleet:
-        add_photographs(fleet, "photos", 80, 0)
-        start_workers(fleet, "a", "b")
-        fleet.finish(fleet.submit(on_workers(PHOTOGRAPHS, 2)))

@@ -1,5 +1,6 @@
-# Builds released versions from the history, and runs the tests with the marker `released`.
-# BONFIRE_RELEASES has their commits. 84c50d59 (0.2.0) is for the tests of a version that lacks today's settings and abilities.
+# Upgrades a training fleet of the previous release, and runs the other tests with the marker `released`.
+# BONFIRE_RELEASED names a debug build of that release, with its folder `python` beside it. By default, the commit below is built.
+previous_release=22dc5e6d # 0.6.0
 use_binary
 
 build_release() { # COMMIT FOLDER
@@ -16,9 +17,9 @@ build_release() { # COMMIT FOLDER
   cp "$2/target/debug/bonfire" "$2/bonfire.part" && mv "$2/bonfire.part" "$2/bonfire"
 }
 
-for commit in ${BONFIRE_RELEASES:-15c28cd1 b6fe9fbe b6207bfa 84c50d59}; do
-  folder="$CARGO_TARGET_DIR/released/$commit"
-  [ -x "$folder/bonfire" ] || build_release "$commit" "$folder"
-  BONFIRE_RELEASED="$folder/bonfire" pytest --quiet -m "released(commit='any') or released(commit='$commit')" \
-    tests/python tests/soak/{functions,sharding,upgrade} "$@"
-done
+if [ -z "${BONFIRE_RELEASED:-}" ]; then
+  folder="$CARGO_TARGET_DIR/released/$previous_release"
+  [ -x "$folder/bonfire" ] || build_release "$previous_release" "$folder"
+  export BONFIRE_RELEASED="$folder/bonfire"
+fi
+pytest --quiet -m released tests/soak/upgrade tests/python/histories "$@"

@@ -12,7 +12,7 @@ from support.paths import RELEASED
 from support.python_module import GRID, script, values
 
 bonfire = python_module.bonfire
-pytestmark = [pytest.mark.released(commit="b6fe9fbe"), pytest.mark.released(commit="b6207bfa")]
+pytestmark = pytest.mark.released
 
 # The digest and the pickle of this function have the names of a function, a class and an object of the module.
 TUNE = """
@@ -57,14 +57,6 @@ def test_a_paused_tune_continues_from_its_checkpoint(bonfire, tmp_path, continue
             running.run("sweep", "resume", "last")
             running.run("sweep", "watch", "last")
     assert (bonfire.load().name, values(bonfire.load())) == (paused.name, [-3, 6.5, 17])
-
-
-def test_a_released_worker_knows_the_names_in_a_function_of_today(bonfire, tmp_path):
-    (tmp_path / "gate").touch()
-    with fleet(tmp_path / "data", binary=RELEASED) as running:
-        place = {"coordinator": running.url, "token_file": str(running.data / "token")}
-        script(TUNE.format(folder=str(tmp_path), options=GRID | place))
-        assert values(bonfire.load(**place)) == [-3, 7, 17]
 
 
 def test_pickled_results_load(bonfire):

@@ -9,7 +9,7 @@ import pytest
 from support.paths import BONFIRE, RELEASED, ROOT
 from support.tiny_networks import read_weights
 
-pytestmark = [pytest.mark.released(commit=commit) for commit in ["15c28cd1", "b6fe9fbe", "b6207bfa"]]
+pytestmark = pytest.mark.released
 
 # The sizes fill no tile of the products, and each network has sums of more than 256 terms.
 IMAGES = {"dataset": "images.jsonl", "label": "label", "image": {"column": "image", "shape": [3, 13, 15]}, "batch": 27}
