@@ -466,7 +466,7 @@ async fn resume(global: &Global, selector: &str, local: LocalArgs) -> Outcome {
                 settings: Vec::new(),
                 action: Action::Sweep(ControlSweep::new(name, SweepAction::Resume)),
             };
-            let changed = edit::send_with(&front.link, name, change).await?;
+            let changed = front.link.fleet.change(change).await?;
             validate::show_warnings(&changed.warnings);
             if is_json() {
                 json::print(&documents::sweep(&front.link.fleet, name).await?);

@@ -15,11 +15,8 @@ use bonfire_client::sweep::own;
 use bonfire_client::{Error, text};
 use bonfire_domain::cluster::DROPPED;
 use bonfire_domain::messages::command::TrialAction;
-use bonfire_domain::model::settings::CONTINUATION;
 use bonfire_domain::search::{Assignment, Value};
-use bonfire_domain::view::{
-    FleetDocument, SweepRow, SweepStatus, TrialDocument, TrialStatus, value_from_json,
-};
+use bonfire_domain::view::{SweepRow, SweepStatus, TrialDocument, TrialStatus, value_from_json};
 use bonfire_proto::wire::{Action, ControlTrial, Fork};
 
 use crate::args::{ForkTrial, Global, Metrics, ResumeTrial, TrialCommand};
@@ -249,9 +246,6 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
         let failure = Error::invalid("train.epochs is no parameter");
         return Err(failure.hint("give the length of the fork with bonfire trial fork --epochs N"));
     }
-    if args.epochs.is_some() {
-        check_fork_length_is_known(&front.link).await?;
-    }
 
     let start = if args.best {
         own::check(&front.link.fleet, &args.trial).await?;
@@ -315,17 +309,6 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
     learning_rate::note_last_stage(&front.link, &document, from_step.unwrap_or(0)).await;
     start_workers(front, &sweep).await?;
     follow_to_end(front, document, "is forked").await
-}
-
-/// An older coordinator would ignore the epochs of a fork.
-async fn check_fork_length_is_known(link: &Link) -> Result<(), Error> {
-    let fleet: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
-    if fleet.settings.iter().any(|known| known == CONTINUATION) {
-        return Ok(());
-    }
-    Err(Error::invalid(
-        "the coordinator is an older version of bonfire, and would ignore the epochs of a fork: upgrade it",
-    ))
 }
 
 fn sweep_of(document: &TrialDocument) -> &str {

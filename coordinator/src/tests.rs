@@ -165,7 +165,7 @@ fn worker_facts(worker: u64, slots: usize) -> WorkerInfo {
         ],
         labels: BTreeMap::from([(PROGRAMS.to_owned(), "yes".to_owned())]),
         memory: 1 << 30,
-        version: "test".into(),
+        version: bonfire_domain::model::version::VERSION.into(),
         numerics: "test".into(),
     }
 }

@@ -1,8 +1,7 @@
 //! The JSON bodies of the HTTP requests and responses that the command line uses. The documents of
 //! sweeps, trials and datasets are in `bonfire_domain::view`.
 //!
-//! Field names do not change once they are released. A new field of a response needs a default,
-//! because earlier coordinators do not send it.
+//! Field names do not change once they are released.
 
 use bonfire_domain::admission::Notices;
 use bonfire_domain::leader::deployment::Status;
@@ -165,9 +164,6 @@ pub struct Removed {
     /// Size of the log lines and metrics of deleted sweeps.
     #[serde(default)]
     pub report_bytes: u64,
-    /// A worker of an earlier version that prevents the deletion of any prepared rows.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub older_worker: Option<String>,
 }
 
 /// The request of `POST /v1/rollouts/MODEL`.

@@ -33,7 +33,7 @@ async fn report(client: &Client) {
         }],
         labels: [].into(),
         memory: 1 << 30,
-        version: "test".into(),
+        version: bonfire_domain::model::version::VERSION.into(),
         numerics: "test".into(),
     };
     let nothing = WorkerStatus {

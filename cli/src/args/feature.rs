@@ -10,10 +10,7 @@ pub enum FeatureCommand {
     #[command(after_help = "Example:\n  bonfire feature list")]
     List,
     /// Show the query of a view, the datasets that it reads, and the sweeps that use the view
-    #[command(
-        visible_alias = "lineage",
-        after_help = "Example:\n  bonfire feature show customer_activity"
-    )]
+    #[command(after_help = "Example:\n  bonfire feature show customer_activity")]
     Show {
         /// Name of the view
         name: String,
@@ -35,7 +32,7 @@ pub enum FeatureCommand {
         /// Name of the view
         name: String,
         /// Earlier version to compare with [default: the first]
-        #[arg(long, value_name = "VERSION", alias = "since")]
+        #[arg(long, value_name = "VERSION")]
         against: Option<String>,
         /// Also write a report as a web page
         #[arg(long, value_name = "FILE")]

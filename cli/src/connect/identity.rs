@@ -125,16 +125,7 @@ async fn is_same_fleet(data: &Path, fleet: &Fleet) -> Result<bool, Error> {
     let Some(running) = connect_to_running(data).await? else {
         return Ok(false);
     };
-    Ok(
-        match (
-            running.hello().await?.instance,
-            fleet.hello().await?.instance,
-        ) {
-            // Coordinators of earlier versions only tell the address on which they listen.
-            (0, 0) => nodes(&running).await? == nodes(fleet).await?,
-            (here, there) => here == there,
-        },
-    )
+    Ok(running.hello().await?.instance == fleet.hello().await?.instance)
 }
 
 /// Fails if the fleet was restored since it greeted with the mark `before`. Names and numbers may

@@ -1,10 +1,10 @@
 //! `bonfire queue --period`: the GPU hours of each user, and their mean load.
 
-use bonfire_client::Error;
 use bonfire_client::api::escape;
+use bonfire_client::{Error, documents};
 use bonfire_domain::view::{HoursDocument, UserHours};
 
-use super::queue::{read, user};
+use super::queue::user;
 use crate::args::Queue;
 use crate::connect::Link;
 use crate::output::errors::Outcome;
@@ -17,8 +17,8 @@ pub(super) async fn show(link: &Link, period: &str, args: &Queue) -> Outcome {
             Error::invalid("the output cannot be both CSV and JSON").hint("leave out --csv or -o")
         );
     }
-    let mut hours: HoursDocument =
-        read(link, &format!("/v1/queue/hours?period={}", escape(period))).await?;
+    let path = format!("/v1/queue/hours?period={}", escape(period));
+    let mut hours: HoursDocument = documents::get(&link.fleet, &path).await?;
     hours
         .users
         .retain(|one| args.by.user.is_none() || one.user == args.by.user);

@@ -1,9 +1,8 @@
 //! `bonfire queue`: who runs on which GPU, who waits and why, and the GPU hours of each user.
 
-use bonfire_client::{Error, ErrorKind, documents, text};
+use bonfire_client::{documents, text};
 use bonfire_domain::spec::Millis;
 use bonfire_domain::view::{QueueDocument, RunningEntry, WaitingEntry};
-use serde::de::DeserializeOwned;
 
 use crate::args::{Global, Queue};
 use crate::connect::{IfMissing, Link};
@@ -16,21 +15,11 @@ pub async fn run(global: &Global, args: &Queue) -> Outcome {
     if let Some(period) = &args.period {
         return super::hours::show(&link, period, args).await;
     }
-    let mut queue: QueueDocument = read(&link, "/v1/queue").await?;
+    let mut queue: QueueDocument = documents::get(&link.fleet, "/v1/queue").await?;
     if let Some(user) = &args.by.user {
         queue.retain_user(user);
     }
     print_result(&queue, || describe(&queue))
-}
-
-/// Reads a document that older coordinators lack.
-pub(super) async fn read<T: DeserializeOwned>(link: &Link, path: &str) -> Result<T, Error> {
-    documents::get(&link.fleet, path)
-        .await
-        .map_err(|failure| match failure.kind {
-            ErrorKind::NotFound => failure.hint("upgrade the coordinator"),
-            _ => failure,
-        })
 }
 
 /// A dash stands for the fleet's own token.

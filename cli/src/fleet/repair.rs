@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bonfire_client::repair::{Target, check_coordinator, describe_loss, describe_silence};
+use bonfire_client::repair::{Target, describe_loss, describe_silence};
 use bonfire_client::{Error, ErrorKind, documents, text};
 use bonfire_domain::view::FleetDocument;
 use bonfire_proto::wire::{Admit, SetAdmission};
@@ -29,9 +29,6 @@ pub async fn set_aside(
     let target = Target { worker, gpu };
     let is_drain = admit == Admit::Drain;
     let fleet: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
-    if !is_drain || is_dry_run || gpu.is_some() || args.reason.is_some() {
-        check_coordinator(&fleet)?;
-    }
 
     let found = target.find(&fleet);
     let silent = found.as_ref().ok().and_then(describe_silence);
@@ -92,9 +89,6 @@ pub async fn set_aside(
 
 pub async fn resume(global: &Global, target: Target<'_>) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    if target.gpu.is_some() {
-        check_coordinator(&documents::get(&link.fleet, documents::FLEET).await?)?;
-    }
     let name = send(&link, target, Admit::Open, String::new()).await?;
     let fleet: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
     // The name may also be that of a pool.

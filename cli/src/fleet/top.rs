@@ -13,7 +13,6 @@ use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-use super::queue::read;
 use crate::args::Global;
 use crate::connect::console::{RawMode, read_input, window_size};
 use crate::connect::local::is_listening;
@@ -72,8 +71,8 @@ impl Fleet {
         let fleet: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
         Ok(Fleet {
             attention: fleet.attention,
-            machines: read(&link, "/v1/fleet/machines").await?,
-            queue: read(&link, "/v1/queue").await?,
+            machines: documents::get(&link.fleet, "/v1/fleet/machines").await?,
+            queue: documents::get(&link.fleet, "/v1/queue").await?,
             is_stale: false,
         })
     }

@@ -1,7 +1,7 @@
 //! `gc`: permanently removes deleted runs, logged models and experiments, and what deleted sweeps
 //! have left.
 
-use bonfire_client::{Error, text};
+use bonfire_client::text;
 use bonfire_proto::bodies::Removed;
 use http::Method;
 
@@ -14,23 +14,10 @@ pub async fn run(global: &Global, args: &Gc) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let seconds = args.older_than.unwrap_or_default().as_secs();
     let dry_run = args.dry_run;
-    let backups = if args.backups { "&backups=true" } else { "" }; // earlier coordinators refuse it
-    let path = format!("/v1/gc?older_than_seconds={seconds}&dry_run={dry_run}{backups}");
-    let found: Removed = link
-        .api()
-        .call(Method::POST, &path)
-        .await
-        .map_err(explain)?;
+    let backups = args.backups;
+    let path = format!("/v1/gc?older_than_seconds={seconds}&dry_run={dry_run}&backups={backups}");
+    let found: Removed = link.api().call(Method::POST, &path).await?;
     print_result(&found, || summary(&found, dry_run))
-}
-
-/// Explains the refusal of a coordinator of 0.1.0, which has no code.
-fn explain(failure: Error) -> Error {
-    if !failure.text.contains("unknown field `backups`") {
-        return failure;
-    }
-    Error::new(failure.kind, "the coordinator is too old for --backups")
-        .hint("upgrade it, or leave --backups out")
 }
 
 fn summary(found: &Removed, dry_run: bool) -> String {
@@ -56,10 +43,6 @@ fn summary(found: &Removed, dry_run: bool) -> String {
         );
     }
 
-    if let Some(worker) = found.older_worker.as_deref().map(text::visible) {
-        summary += &format!("\nkept all prepared rows until the worker {worker} is upgraded");
-    }
-
     let space = found.backups.unwrap_or_default();
     if space.freed_bytes > 0 {
         summary += &format!(
@@ -76,17 +59,4 @@ fn summary(found: &Removed, dry_run: bool) -> String {
     }
 
     summary
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_coordinator_that_does_not_know_backups_is_too_old() {
-        let text = "Failed to deserialize query string: backups: unknown field `backups`, expected `older_than_seconds` or `dry_run`";
-        assert!(explain(Error::invalid(text)).text.contains("too old"));
-        let other = Error::unreachable("cannot reach the coordinator");
-        assert_eq!(explain(other.clone()), other);
-    }
 }

@@ -1,11 +1,9 @@
-//! `sweep edit`: changes settings of a sweep. One that has ended continues with them. Also the
-//! edits that come with a resume or a fork.
+//! `sweep edit`: changes settings of a sweep. One that has ended continues with them.
 
 use bonfire_client::sweep::own;
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::view::SweepStatus;
 use bonfire_proto::bodies::{EditBody, Edited};
-use bonfire_proto::wire::{Action, Change, Changed};
 use serde_json::json;
 
 use crate::args::{EditSweep, Global};
@@ -65,56 +63,4 @@ pub async fn send(
     let body = EditBody { set: set.collect() };
     let path = format!("{}/edit", documents::sweep_path(name));
     link.api().post(&path, &body).await
-}
-
-/// Asks the coordinator for an action together with an edit of the sweep with this name.
-///
-/// # Errors
-/// Its refusal. Then nothing is changed, unless the error says so.
-pub async fn send_with(link: &Link, name: &str, change: Change) -> Result<Changed, Error> {
-    match link.fleet.change(change.clone()).await? {
-        Some(changed) => Ok(changed),
-        None => send_separately(link, name, change).await,
-    }
-}
-
-/// Coordinators before version 0.3.0 take the edit and the action one after the other.
-async fn send_separately(link: &Link, name: &str, change: Change) -> Result<Changed, Error> {
-    let edit = async || {
-        if change.settings.is_empty() {
-            Ok(Vec::new())
-        } else {
-            Ok::<_, Error>(send(link, name, &change.settings).await?.changes)
-        }
-    };
-
-    let half_done = |mut failure: Error, done: &str| {
-        failure.text = format!("{}; the request {done}", failure.text);
-        failure
-    };
-    let (changes, done) = match change.action.clone() {
-        Action::Sweep(control) => {
-            let name = link.fleet.control_sweep(control).await?;
-            let edited = edit()
-                .await
-                .map_err(|f| half_done(f, "has taken effect without its edit"));
-            (edited?, Ok(name))
-        }
-        Action::Trial(control) => (edit().await?, link.fleet.control_trial(control).await),
-        Action::Fork(fork) => (edit().await?, link.fleet.fork(fork).await),
-    };
-
-    let name = done.map_err(|error| {
-        if changes.is_empty() {
-            error.into()
-        } else {
-            half_done(error.into(), &format!("has changed {}", changes.join("; ")))
-        }
-    })?;
-
-    Ok(Changed {
-        name,
-        changes,
-        warnings: Vec::new(),
-    })
 }

@@ -145,7 +145,7 @@ async fn change(
         let sweep = name.to_owned();
         let action = SweepAction::Extend { limits };
         let action = Action::Sweep(ControlSweep::new(sweep, action));
-        let changed = edit::send_with(link, name, Change { settings, action }).await?;
+        let changed = link.fleet.change(Change { settings, action }).await?;
         note(&format!("{name} has the new limits"));
         (changed.changes, changed.warnings)
     };
@@ -284,11 +284,9 @@ async fn compare(
             if file.spec.awaits_rows() || names.iter().any(|name| name == stored) =>
         {
             let manifest = documents::version_manifest(fleet, stored, Some(version)).await?;
-            // The version of trees decides which columns are left out.
+            // The versions of the inputs decide which columns are dates, and which are left out.
             let mut written = file_spec;
-            if spec.model.is_trees() && !spec.has_own_grower() {
-                written.train.trees_version.get_or_insert(1);
-            }
+            written.keep_input_versions(&spec);
             let mut wanted = completed(&written, &manifest.columns, manifest.rows);
             if let (Some(old), Some(new), Some(written_data)) =
                 (&spec.data, &mut wanted.data, &file.spec.data)

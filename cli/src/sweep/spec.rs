@@ -182,7 +182,6 @@ pub async fn prepare(link: &Link, file: &SpecFile) -> Result<Submission, Error> 
     }
     if let Some(path) = &file.checkpoint {
         from_checkpoint::add_to(link, path, &mut submission).await?;
-        submit::check_settings(&link.fleet, &submission.spec).await?;
     }
     Ok(submission)
 }

@@ -79,7 +79,6 @@ impl Exported {
     /// Writes what the folder of a trial lacks.
     async fn add(&mut self, link: &Link, trial: TrialDocument, logdir: &Path) -> Result<(), Error> {
         let name = trial.row.trial;
-        // An older coordinator sends only the parameters.
         let mut hyperparameters = trial.row.parameters;
         hyperparameters.extend(trial.hyperparameters);
         let mut run = Run::with_hyperparameters(events::session_start(&hyperparameters));

@@ -122,6 +122,13 @@ impl Source {
             encodings: model.description.preprocessing,
             output,
         };
+        if let (Some(old), Some(new)) = (&spec.data, &mut taken.data)
+            && !old.has_dates_version_2()
+            && layout.may_scale_digit_dates()
+        {
+            new.dates_version.get_or_insert(1);
+        }
+
         let mut blobs = Vec::new();
         let weights = take_weights(&mut taken, model.weights, &mut blobs)
             .map_err(|problem| refuse(&problem))?;

@@ -39,14 +39,14 @@ pub async fn change(link: &Link, sweep: &str, settings: &Overrides) -> Result<()
 /// trains.
 ///
 /// # Errors
-/// As [`edit::send_with`].
+/// The coordinator's refusal. Then nothing is changed, unless the error says so.
 pub async fn change_with(
     link: &Link,
     sweep: &str,
     settings: Overrides,
     action: Action,
 ) -> Result<String, Error> {
-    let changed = edit::send_with(link, sweep, Change { settings, action }).await?;
+    let changed = link.fleet.change(Change { settings, action }).await?;
     show(sweep, &changed.changes, &changed.warnings);
     Ok(changed.name)
 }

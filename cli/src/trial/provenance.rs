@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::Path;
 
-use bonfire_client::{Client, Error, ErrorKind, cannot_write, documents, text};
+use bonfire_client::{Client, Error, cannot_write, documents, text};
 use bonfire_domain::Digest;
 use bonfire_domain::view::{CodeDiff, Facts, Provenance, StoredFile};
 use serde::Serialize;
@@ -37,16 +37,10 @@ pub struct Difference {
 /// `trial`: the full name of a trial that exists.
 ///
 /// # Errors
-/// The coordinator does not answer, or is too old.
+/// The coordinator does not answer.
 pub async fn read(client: &Client, trial: &str) -> Result<Provenance, Error> {
-    let found = client
-        .api()
-        .get(&format!("{}/provenance", documents::trial_path(trial)?))
-        .await;
-    found.map_err(|failure| match failure.kind {
-        ErrorKind::NotFound => failure.hint("upgrade the coordinator"),
-        _ => failure,
-    })
+    let path = format!("{}/provenance", documents::trial_path(trial)?);
+    client.api().get(&path).await
 }
 
 pub(super) async fn find(client: &Client, selector: &str) -> Result<Provenance, Error> {

@@ -34,7 +34,7 @@ struct Shown {
 pub async fn show(global: &Global, selector: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::trial(&link.fleet, selector).await?;
-    // Old coordinators lack this document, and the rest is useful without it.
+    // The rest is useful without this document.
     let mut system: SystemUsage = documents::of_trial(&link.fleet, &document.row.trial, "system")
         .await
         .unwrap_or_default();

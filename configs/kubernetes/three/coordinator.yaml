@@ -28,6 +28,8 @@ spec:
           # Port 7401 is open while a coordinator still waits for the others.
           startupProbe: { tcpSocket: { port: 7401 } }
           livenessProbe: { tcpSocket: { port: 7401 } }
+          # In an upgrade, a new pod has no leader until a second one is replaced. With /readyz, a rolling update would never get there.
+          readinessProbe: { httpGet: { path: /healthz } }
           volumeMounts: [{ name: token, mountPath: /secret }]
       volumes:
         - { name: token, secret: { secretName: bonfire-token, optional: true } }

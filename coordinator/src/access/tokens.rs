@@ -81,17 +81,12 @@ pub struct NamedToken {
 }
 
 /// Orders the versions of a token for merging: the version that was changed last is the greatest.
-///
-/// Coordinators of older versions drop `expires` and `account` when they pass a token on, so a copy
-/// without these fields ranks lower. The time of an edit is compared last, so an edit never undoes
-/// a revocation.
+/// The time of an edit is compared last, so an edit never undoes a revocation.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct MergeRank {
     /// When the token was revoked, or else when it was created.
     changed: WallMs,
     digest: Digest,
-    expires: Option<WallMs>,
-    has_account: bool,
     edited: Option<WallMs>,
 }
 
@@ -105,8 +100,6 @@ impl NamedToken {
         MergeRank {
             changed: self.revoked.unwrap_or(self.created),
             digest: self.digest,
-            expires: self.expires,
-            has_account: self.account.is_some(),
             edited: self.edited,
         }
     }

@@ -12,7 +12,7 @@ use bonfire_proto::wire::{Ask, Tell};
 use crate::api::commands::CommandError;
 use crate::api::context::Context;
 use crate::api::owners::{find_sweep, find_trial};
-use crate::api::repeats::trial_number;
+use crate::api::repeats::request_number;
 use crate::app::AppError;
 
 /// How long a request waits for a slow sampler. This is shorter than the timeout of bonfire's own
@@ -26,7 +26,7 @@ pub(crate) async fn ask(context: &Context, request: Ask) -> Result<AskDocument, 
     context.app.read(|_| ()).await?;
 
     let sweep = find_sweep(context, request.sweep).await?;
-    let request_id = trial_number(context, sweep, request.request_id, "ask").await?;
+    let request_id = request_number(request.request_id, "ask")?;
     let answer = context.app.ask_trial(sweep, request_id);
     let answer = tokio::time::timeout(ASK_TIMEOUT, answer).await;
     Ok(answer.unwrap_or(Err(AppError::SamplerBusy))?)
@@ -55,19 +55,11 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
         trial: id,
         attempt: stored_attempt,
     };
-    let command = if metrics.is_empty() {
-        Command::Tell {
-            id: attempt_id,
-            report,
-            at,
-        }
-    } else {
-        Command::TellMeasured {
-            id: attempt_id,
-            report,
-            metrics,
-            at,
-        }
+    let command = Command::Tell {
+        id: attempt_id,
+        report,
+        metrics,
+        at,
     };
 
     let effects = match context.app.propose(command).await {

@@ -19,7 +19,7 @@ use crate::api::commands::CommandError;
 use crate::api::context::Context;
 use crate::api::deletion_guard;
 use crate::api::owners::{check_limits, find_checkpoint, find_sweep, find_trial};
-use crate::api::repeats::{if_set, trial_number};
+use crate::api::repeats::{if_set, request_number};
 use crate::app::AppError;
 use crate::controllers::admission::admit;
 use crate::controllers::mlflow::SendError;
@@ -96,7 +96,7 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
             let (parent, step) = find_checkpoint(context, name).await?;
             let number = if_set(fork.request_id);
             let fork = ChangeStep::Fork {
-                request: trial_number(context, parent.sweep, number, &content).await?,
+                request: request_number(number, &content)?,
                 parent: parent.number,
                 step: has_step.then_some(step),
                 parameters: fork.parameters,

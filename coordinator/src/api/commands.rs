@@ -13,6 +13,7 @@ use bonfire_domain::cluster::check_artifact_name;
 use bonfire_domain::dataset::{BlobRef, DatasetManifest};
 use bonfire_domain::messages::command::Command;
 use bonfire_domain::messages::effect::{Effect, Refusal};
+use bonfire_domain::model::version;
 use bonfire_domain::spec::{MODEL_FROM, Problem, Spec};
 use bonfire_domain::view::selector::SelectError;
 use bonfire_domain::{Cluster, Digest, TrialId};
@@ -92,7 +93,7 @@ pub(crate) fn is_completed(text: &str) -> bool {
 /// Submits a spec that a client has completed. The spec is stored as the client's own text, because
 /// that text also shows which fields the client's release knows. [`spec_for_log`] may add to it.
 pub(crate) async fn submit(context: &Context, mut request: Submit) -> Result<String, CommandError> {
-    request.request_id = repeats::sweep_number(context, &request).await?;
+    request.request_id = repeats::sweep_number(&request)?;
     // A retried request returns the sweep that it already created, even if the workers have changed
     // since.
     if let Some(name) = requested_sweep(context, request.request_id).await? {
@@ -110,6 +111,11 @@ pub(crate) async fn check_completed(
     context: &Context,
     request: &Submit,
 ) -> Result<Spec, CommandError> {
+    // Other clients than the command line need not name a version.
+    if !request.origin.version.is_empty() {
+        version::check_submission(&request.origin.version).map_err(CommandError::InvalidRequest)?;
+    }
+
     let spec = Spec::from_canonical(&request.spec).map_err(|error| {
         let problem = error.to_string();
         AppError::Refused(Refusal::SpecUnreadable { problem })
@@ -177,10 +183,6 @@ pub(crate) async fn spec_for_log_after(
             text = spec.canonical();
         }
         check_limits(context, &spec).await?;
-        if let (Some(replicator), Some(nodes)) = (&context.replicator, &context.nodes) {
-            let checked = crate::replication::settings::check(replicator, nodes, &spec).await;
-            checked.map_err(CommandError::InvalidRequest)?;
-        }
     }
 
     let spec = hidden_addresses::restore_in_spec(context, &text).await;
@@ -312,22 +314,8 @@ pub(crate) async fn add_dataset(
         .map_err(|e| CommandError::InvalidRequest(format!("the manifest is invalid: {e}")))?;
 
     if let NameOwnership::Taken(refusal) = NameOwnership::of(context, &request.name).await? {
-        // Older clients add the rows of a spec under the name of the data file, which may be
-        // another user's dataset. That is accepted if the rows already are the newest version,
-        // because then nothing changes.
-        let name = request.name;
-        let version = manifest.version;
-        let is_newest = context.app.read(move |view| {
-            let versions = view.cluster.library().datasets().get(&name);
-            versions.and_then(|versions| versions.last()) == Some(&version)
-        });
-        return if is_newest.await? {
-            Ok((version, false))
-        } else {
-            Err(CommandError::Forbidden(format!(
-                "{refusal}: choose another name"
-            )))
-        };
+        let text = format!("{refusal}: choose another name");
+        return Err(CommandError::Forbidden(text));
     }
 
     let _check_guard = context.blobs.checks.begin().await;

@@ -91,12 +91,7 @@ pub(crate) async fn set_admission(
 }
 
 fn close_commands(view: &View<'_>, cordon: Cordon, info: Option<&WorkerInfo>) -> Vec<Command> {
-    let record = match (view.leader, info) {
-        (Some(leader), Some(info)) if !leader.has_older_coordinator() => {
-            view.cluster.identify_cordoned_gpus(&cordon, info)
-        }
-        _ => None,
-    };
+    let record = info.and_then(|info| view.cluster.identify_cordoned_gpus(&cordon, info));
     let mut commands = vec![Command::Close(cordon)];
     commands.extend(record);
     commands

@@ -61,6 +61,32 @@ use why::{Conditions, WaitingReasons, waiting_reasons};
 pub(crate) use chunks::StreamedDocument;
 pub(crate) use curves::history;
 
+/// A command line of 0.6 looks for these names before it submits. Without them, it would ask its
+/// user to upgrade the coordinator, before the coordinator can say that it is the other way round.
+const SETTINGS_OF_0_6: [&str; 21] = [
+    "after and inputs",
+    "checkpoint.keep.every",
+    "checkpoint.keep.trials",
+    "checkpoint.resume: false",
+    "data.dates_version",
+    "data.files",
+    "data.offsets",
+    "data.split.stratify",
+    "metrics: tensorboard",
+    "model.from, an imported checkpoint or the stages of a trial",
+    "notify.on: attention",
+    "parameter_file",
+    "resources.gpu between quarters",
+    "resources.gpu_memory",
+    "resources.gpu_numbers",
+    "resources.slots of a built-in model",
+    "retry.lost: 100 with workdir: here",
+    "the folder of the project",
+    "train.rows_version",
+    "train.small_categories",
+    "workdir",
+];
+
 /// Why a document is not available.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DocumentError {
@@ -360,10 +386,10 @@ pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, 
             workers: view::workers(view.cluster, view.leader),
             lost: lost.unwrap_or_default(),
             away: absent_workers.unwrap_or_default(),
-            closed: Some(view::cordoned_workers(view.cluster, view.leader)),
+            closed: view::cordoned_workers(view.cluster, view.leader),
             notices: conditions.notices(view),
             pools: conditions.pools,
-            settings: bonfire_domain::model::settings::known(),
+            settings: SETTINGS_OF_0_6.map(str::to_owned).into(),
             attention: alerts.attention(view, &unreachable),
         };
         (document, view.cluster.applied().0)

@@ -3,7 +3,7 @@
 
 use bonfire_domain::SweepId;
 use bonfire_domain::cluster::input_folder::{InputContent, InputFolder, InputQuery, Manifests};
-use bonfire_domain::cluster::{Input, InputWarnings, list_names};
+use bonfire_domain::cluster::{Input, InputWarnings};
 use bonfire_domain::messages::command::Command;
 use bonfire_domain::messages::effect::Refusal;
 
@@ -25,12 +25,9 @@ pub(crate) async fn switch_on(context: &Context) -> Result<(), CommandError> {
 
 /// The input folder of a step, or what an input lacks. Also gives the step the warnings about its
 /// inputs.
-///
-/// - `knows_modes`: whether the worker can make executable files and empty folders.
 pub(crate) async fn folder(
     context: &Context,
     id: SweepId,
-    knows_modes: bool,
 ) -> Result<Result<InputFolder, String>, CommandError> {
     let inputs = context
         .app
@@ -39,21 +36,11 @@ pub(crate) async fn folder(
         .ok_or(NO_SUCH_SWEEP)?;
     let manifests = manifests_of(context, inputs.values().collect()).await?;
     let built = tokio::task::spawn_blocking(move || InputFolder::of(&inputs, &manifests));
-    let (mut folder, mut warnings) = match built.await.map_err(|_| AppError::Stopping)? {
+    let (folder, warnings) = match built.await.map_err(|_| AppError::Stopping)? {
         Ok(built) => built,
         Err(missing) => return Ok(Err(missing)),
     };
 
-    if !knows_modes {
-        let changed = folder.drop_modes_and_empty_folders();
-        if !changed.is_empty() {
-            let text = format!(
-                "a worker of an earlier version leaves out the executable bits and the empty folders of these inputs: {}. Upgrade the workers",
-                list_names(&changed)
-            );
-            warnings.push(("input-modes".to_owned(), text));
-        }
-    }
     warn(context, id, warnings).await?;
     Ok(Ok(folder))
 }

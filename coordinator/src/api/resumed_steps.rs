@@ -48,7 +48,7 @@ pub(crate) async fn apply(
             fixed_name: false,
             origin: step.origin,
         };
-        request.request_id = sweep_number(context, &request).await?;
+        request.request_id = sweep_number(&request)?;
         check_completed(context, &request)
             .await
             .map_err(|error| with_step_name(&request.name, error))?;
@@ -91,7 +91,7 @@ pub(crate) async fn apply(
     for suffix_chars in SUFFIX_CHARS.. {
         let suffix = random_suffix(suffix_chars)?;
         let new = steps::new_steps(context, &requests, &ended_first, &suffix).await?;
-        let command = Command::SubmitPipeline {
+        let command = Command::SubmitSteps {
             steps: new.into_iter().zip(origins.clone()).collect(),
             cancelled: cancelled.clone(),
             at: context.clock.wall(),

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bonfire_domain::messages::command::{Command, NewStep};
+use bonfire_domain::messages::command::{Command, NewStep, StepOrigin};
 use bonfire_domain::messages::effect::Refusal;
 use bonfire_domain::spec::{INPUTS, MODEL_FROM, Problem, Spec, check};
 use bonfire_domain::view::selector::{self, Requester};
@@ -74,8 +74,13 @@ pub(crate) async fn command(
     requests: &[Submit],
     suffix: &str,
 ) -> Result<Command, CommandError> {
+    let steps = new_steps(context, requests, &[], suffix).await?;
     Ok(Command::SubmitSteps {
-        steps: new_steps(context, requests, &[], suffix).await?,
+        steps: steps
+            .into_iter()
+            .map(|step| (step, StepOrigin::default()))
+            .collect(),
+        cancelled: Vec::new(),
         at: context.clock.wall(),
     })
 }

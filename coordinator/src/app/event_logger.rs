@@ -226,11 +226,12 @@ mod tests {
     fn reasons_are_logged_when_they_change() {
         let text = b"kind: sweep\nversion: 1\nname: waits\nmodel: { kind: noop, x: 0.5 }\n";
         let mut cluster = Cluster::new();
-        let command = Command::CreateSweep {
+        let command = Command::SubmitSweep {
             request: 1,
             name: "waits".to_owned(),
             spec: spec::check(text, &[]).unwrap().canonical(),
             dataset: None,
+            origin: Default::default(),
             at: WallMs(0),
         };
         cluster.apply(LogIndex(1), command);

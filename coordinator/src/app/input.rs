@@ -8,7 +8,6 @@ use bonfire_domain::cluster::Cluster;
 use bonfire_domain::leader::{self, Leader, Time};
 use bonfire_domain::messages::effect::{Effect, Refusal};
 use bonfire_domain::messages::order::{Order, WorkerStatus};
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::worker::WorkerInfo;
 use bonfire_proto::ToWorker;
 use tokio::sync::{mpsc, oneshot};
@@ -31,7 +30,6 @@ pub(crate) enum Input {
     /// A worker opened a control stream. An older stream of the same worker is closed.
     Connected {
         info: WorkerInfo,
-        capabilities: Capabilities,
         status: WorkerStatus,
         stream: Stream,
     },

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use bonfire_consensus::{RestoreError, StateMachine};
 use bonfire_domain::LogIndex;
 use bonfire_domain::cluster::Cluster;
-use bonfire_domain::messages::command;
 use bonfire_domain::messages::effect::Effect;
+use bonfire_domain::stored;
 
 use super::special_entries::{MEMBERSHIP_PREFIX, MembershipChange, RUNS_PREFIX, RunsEntries};
 
@@ -39,7 +39,7 @@ pub(crate) struct ClusterMachine {
     pub(super) predecoded: PredecodedSnapshot,
     cluster: Cluster,
     /// The first entry that this version cannot decode: its index and the error.
-    unreadable: Option<(u64, command::DecodeError)>,
+    unreadable: Option<(u64, stored::DecodeError)>,
     /// Forwards changes of the runs database. `None` if no database follows this log.
     runs_entries: Option<RunsEntries>,
     /// The change of the group of coordinators that has ended this log, with its index.
@@ -60,7 +60,7 @@ impl ClusterMachine {
 
     /// The first entry that this version cannot decode. Nothing is applied after it, and the
     /// coordinator must stop.
-    pub(crate) fn unreadable(&self) -> Option<(u64, &command::DecodeError)> {
+    pub(crate) fn unreadable(&self) -> Option<(u64, &stored::DecodeError)> {
         self.unreadable
             .as_ref()
             .map(|(index, error)| (*index, error))
@@ -95,7 +95,7 @@ impl StateMachine for ClusterMachine {
             return vec![];
         }
 
-        match command::decode(entry) {
+        match stored::decode_entry(entry) {
             Ok(commands) => {
                 let cluster = &mut self.cluster;
                 commands
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn entries_after_a_membership_change_are_ignored() {
         let mut machine = ClusterMachine::default();
-        let command = command::encode(&[Command::MarkForDeletion { chunks: vec![] }]);
+        let command = stored::encode_entry(&[Command::MarkForDeletion { chunks: vec![] }]);
         let change = MembershipChange {
             generation: 2,
             addresses: [(7, "a:1".to_owned())].into(),
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn entries_after_an_unreadable_one_are_not_applied() {
         let mut machine = ClusterMachine::default();
-        let command = command::encode(&[Command::MarkForDeletion { chunks: vec![] }]);
+        let command = stored::encode_entry(&[Command::MarkForDeletion { chunks: vec![] }]);
         assert_eq!(machine.apply(1, &command).len(), 1);
         assert_eq!(machine.apply(2, &[9, 0, 1]), vec![]);
         assert_eq!(machine.apply(3, &command), vec![]);

@@ -307,21 +307,13 @@ impl MainLoop {
             }
             Input::Connected {
                 info,
-                capabilities,
                 status,
                 stream,
             } => {
                 if let Some(old_stream) = self.worker_streams.insert(info.worker, stream) {
                     old_stream.replaced.cancel();
                 }
-                self.step_leader(
-                    time,
-                    leader::Input::Connected {
-                        info,
-                        capabilities,
-                        status,
-                    },
-                );
+                self.step_leader(time, leader::Input::Connected { info, status });
             }
             Input::WorkerMessage {
                 worker,

@@ -19,8 +19,9 @@ use std::sync::{Arc, RwLock};
 
 use bonfire_domain::cluster::{Cluster, audit_entry_of};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::messages::command::{self, Command};
+use bonfire_domain::messages::command::Command;
 use bonfire_domain::messages::effect::Effect;
+use bonfire_domain::stored;
 use bonfire_domain::view::selector;
 use bonfire_domain::{Digest, SweepId};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -33,7 +34,7 @@ pub(crate) use attempts::Attempts;
 pub(crate) use input::{AppError, Input, Stream, View};
 pub(crate) use machine::ClusterMachine;
 pub(crate) use main_loop::{MainLoopParts, RaftGroup, RunningLoop, SINGLE_NODE};
-pub(crate) use special_entries::{MembershipChange, RunsEntries, RunsEntry};
+pub(crate) use special_entries::{MembershipChange, RunsEntries, RunsEntry, has_commands};
 
 /// Maximum number of inputs in the queue.
 const INPUTS_MAX: usize = 4_096;
@@ -92,7 +93,7 @@ impl App {
         };
         let commands: Vec<Command> = commands.into_iter().map(with_caller).collect();
         let changes = commands.iter().filter_map(RequestedChange::of).collect();
-        self.append(command::encode(&commands), changes).await
+        self.append(stored::encode_entry(&commands), changes).await
     }
 
     /// Proposes a change of the runs database, and waits until a majority of the coordinators has

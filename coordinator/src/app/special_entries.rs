@@ -14,6 +14,11 @@ pub(super) const RUNS_PREFIX: [u8; 2] = [0xFE, 0xFF];
 /// Start of an entry with a change of the group of coordinators.
 pub(super) const MEMBERSHIP_PREFIX: [u8; 2] = [0xFD, 0xFF];
 
+/// Whether an entry is for the `Cluster`.
+pub(crate) fn has_commands(entry: &[u8]) -> bool {
+    !entry.starts_with(&RUNS_PREFIX) && !entry.starts_with(&MEMBERSHIP_PREFIX)
+}
+
 /// A change of the group of coordinators. The change ends the log, and the new group begins a new
 /// log with the current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

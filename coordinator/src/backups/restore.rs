@@ -108,6 +108,7 @@ fn start_new_log(dir: &DataDir, state: &mut Replayed) -> Result<(), StartError> 
         read_or_start_group(dir.path(), starts_new_group)?;
     }
 
+    dir.convert()?;
     let path = dir.log();
     fs::remove_dir_all(&path).map_err(|e| io_error(&path, e))?;
     let (mut log, _) = DiskLog::open(&path).map_err(StartError::Log)?;

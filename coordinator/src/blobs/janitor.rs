@@ -334,6 +334,8 @@ fn orphans(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use bonfire_domain::model::fault::LostCause;
+    use bonfire_domain::model::place::MemberSlots;
 
     #[tokio::test]
     async fn old_files_without_a_run_are_deleted() {
@@ -378,11 +380,12 @@ mod tests {
                 first_unacknowledged: 1,
                 at,
             },
-            Command::CreateSweep {
+            Command::SubmitSweep {
                 request: 1,
                 name: "a".to_owned(),
                 spec: bonfire_domain::spec::check(spec, &[]).unwrap().canonical(),
                 dataset: None,
+                origin: Default::default(),
                 at,
             },
             Command::CreateTrials {
@@ -395,7 +398,7 @@ mod tests {
             },
             Command::StartAttempt {
                 id: AttemptId { trial, attempt },
-                slot: SlotId { worker, slot },
+                members: vec![MemberSlots::From(SlotId { worker, slot })],
                 at,
             },
         ] {
@@ -409,7 +412,14 @@ mod tests {
             (age(&cluster, 5), age(&cluster, 500)),
             (hour * 6, hour * 72)
         );
-        cluster.apply(LogIndex(2), Command::Lose { worker, at });
+        cluster.apply(
+            LogIndex(2),
+            Command::Lose {
+                worker,
+                cause: LostCause::WorkerGone,
+                at,
+            },
+        );
         assert_eq!(age(&cluster, 5), hour);
     }
 

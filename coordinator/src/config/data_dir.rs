@@ -3,6 +3,8 @@
 //!
 //! If a fleet encrypts, its tokens also carry the *fingerprint* of its certificate authority.
 
+mod format;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -17,10 +19,8 @@ use bonfire_store::ownership::{LOCK_FILE, Ownership, other_machine};
 
 use crate::config::error::StartError;
 
-const FORMAT: &str = "bonfire-data 1\n";
-/// The format if the blobs are in an object store. Versions without support for object stores
-/// refuse this format.
-const FORMAT_WITH_STORE: &str = "bonfire-data 2\n";
+pub(crate) use format::needs_conversion;
+
 pub(crate) const TOKEN: &str = "token";
 /// File in a data directory with the address of its coordinator.
 pub const ADDRESS: &str = "address";
@@ -45,7 +45,7 @@ impl DataDir {
     ///
     /// # Errors
     /// [`StartError::InUse`] if another coordinator uses the directory; [`StartError::Format`] if a
-    /// different version has written the directory.
+    /// later release has written the directory.
     pub(crate) fn open(path: &Path) -> Result<DataDir, StartError> {
         create_private_dir(path)?;
         // An absolute path does not depend on the working directory.
@@ -59,7 +59,7 @@ impl DataDir {
             Err(e) => return Err(io_error(&path.join(LOCK_FILE), e)),
         };
 
-        check_format(&path)?;
+        format::check(&path)?;
         // On a full disk, a coordinator must still start, so that its user can delete something.
         if let Err(error) = Layout::COORDINATOR.protect(&path) {
             tracing::warn!(path = %path.display(), %error, "cannot keep the data directory from other accounts and from git");
@@ -216,24 +216,6 @@ pub(crate) fn check_restore_finished(data: &Path) -> Result<(), StartError> {
         return Err(StartError::Restoring { data });
     }
     Ok(())
-}
-
-fn check_format(data: &Path) -> Result<(), StartError> {
-    let path = data.join("format");
-    match fs::read_to_string(&path) {
-        Ok(found) if found == FORMAT || found == FORMAT_WITH_STORE => Ok(()),
-        Ok(found) => Err(StartError::Format {
-            path,
-            found: found.trim().chars().take(64).collect(),
-        }),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => write_private(&path, FORMAT.as_bytes()),
-        Err(e) => Err(io_error(&path, e)),
-    }
-}
-
-/// Records in the format file that the blobs of a data directory are in an object store.
-pub(crate) fn require_store_support(data: &Path) -> Result<(), StartError> {
-    write_private(&data.join("format"), FORMAT_WITH_STORE.as_bytes())
 }
 
 pub(crate) fn read_token(path: &Path) -> Result<Token, StartError> {

@@ -50,7 +50,6 @@ struct Situation {
     subjects: Subjects,
     subscriptions: Vec<Subscription>,
     recorded: receivers::Records,
-    has_older_coordinator: bool,
 }
 
 impl Alerts {
@@ -75,7 +74,7 @@ impl Alerts {
         for (node, address) in self.nodes.iter().flat_map(|nodes| &nodes.addresses) {
             if unreachable.contains(node) {
                 let text = format!(
-                    "the coordinator {address} does not answer: start it again. If it is gone for good: bonfire fleet leave {address}"
+                    "the coordinator {address} does not answer: start it again, with the leader's version. If it is gone for good: bonfire fleet leave {address}"
                 );
                 alerts.push(AlertDocument {
                     coordinator: Some(address.clone()),
@@ -186,12 +185,12 @@ impl Alerts {
             recorded.retain(|id, _| !receivers::is_of_fleet(id));
         }
 
+        view.leader?; // only the leader sends alerts
         Some(Situation {
             alerts,
             subjects,
             subscriptions,
             recorded,
-            has_older_coordinator: view.leader?.has_older_coordinator(),
         })
     }
 }
@@ -236,7 +235,7 @@ impl Rounds {
         self.receivers
             .send_due(situation.subscriptions, &situation.subjects, recorded, now);
         let commands = self.receivers.missing_records(recorded);
-        if !commands.is_empty() && !situation.has_older_coordinator {
+        if !commands.is_empty() {
             let _ = tokio::time::timeout(RECORD_TIMEOUT, self.app.propose_all(commands)).await;
         }
         true

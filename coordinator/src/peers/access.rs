@@ -145,11 +145,11 @@ async fn exchange(address: &str, tokens: &Tokens) -> Result<Option<BTreeSet<Stri
         Ok(status) => status,
         Err(PeerError::OtherToken) => {
             send_rotation(address, tokens).await?;
-            // Only the next exchange shows whether the peer has adopted the token. Older versions
-            // do not adopt it.
+            // Only the next exchange shows whether the peer has adopted the token.
             return Err(TOKEN_MISMATCH_MESSAGE.to_owned());
         }
-        Err(PeerError::Failed(_)) => return Ok(None),
+        Err(error @ PeerError::OtherRelease(_)) => return Err(error.into()),
+        Err(PeerError::Failed(_) | PeerError::WaitsForUpgrade) => return Ok(None),
     };
 
     if let Ok(received) = get_json(address, &token, NAMED_TOKENS_PATH).await {
@@ -173,7 +173,7 @@ async fn send_rotation(address: &str, tokens: &Tokens) -> Result<(), String> {
         match post_json(address, &token, ROTATION_PATH, &rotation).await {
             Ok(()) => break,
             Err(PeerError::OtherToken) => {}
-            Err(PeerError::Failed(reason)) => return Err(reason),
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(())

@@ -9,12 +9,12 @@ use tokio::task::JoinSet;
 use super::bootstrap::PeerStatus;
 use super::requests::{PeerError, get_json};
 use crate::config::error::StartError;
-use crate::replication::group::stored_group;
+use crate::replication::group::stored_nodes;
 
 /// Asks the stored members, whatever `--join` lists. This coordinator counts towards the majority,
 /// because it would complete one if it started as usual.
 pub(super) async fn check_majority_is_lost(data: &Path, token: &Token) -> Result<(), StartError> {
-    let Some(group) = stored_group(data) else {
+    let Some(group) = stored_nodes(data) else {
         return Ok(());
     };
 
@@ -39,7 +39,9 @@ async fn is_in_group(address: &str, token: &Token) -> bool {
     match get_json::<PeerStatus>(address, token, "/v1/peers").await {
         Ok(status) => !status.addresses.is_empty(),
         // The token may have been replaced while this coordinator was stopped.
-        Err(PeerError::OtherToken) => true,
+        Err(PeerError::OtherToken | PeerError::OtherRelease(_) | PeerError::WaitsForUpgrade) => {
+            true
+        }
         Err(PeerError::Failed(_)) => false,
     }
 }

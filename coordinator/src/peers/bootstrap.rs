@@ -31,9 +31,6 @@ const PAUSE: Duration = Duration::from_millis(250);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerStatus {
     pub(crate) id: u64,
-    /// The [newer settings](bonfire_domain::model::settings) that the coordinator supports.
-    #[serde(default)]
-    pub(crate) settings: Vec<String>,
     /// The `--join` list that the coordinator was started with.
     pub(crate) join: BTreeSet<String>,
     /// The addresses of the coordinator's group, as in [`Coordinators`].
@@ -54,10 +51,9 @@ pub(crate) struct PeerStatus {
     /// The coordinator's main loop has ended, so the coordinator neither votes nor stores the log.
     #[serde(default)]
     pub(crate) has_ended: bool,
-    /// The index of the coordinator's last applied log entry; 0 while its log is closed. Earlier
-    /// versions do not report the index.
+    /// The index of the coordinator's last applied log entry; 0 while its log is closed.
     #[serde(default)]
-    pub(crate) applied: Option<u64>,
+    pub(crate) applied: u64,
 }
 
 /// Files that all coordinators must have: the certificate authority, and the last time at which the

@@ -8,9 +8,9 @@ use bonfire_domain::model::metric::ReportBatch;
 use bonfire_proto::Token;
 
 use super::bootstrap::PeerStatus;
-use super::requests::{get_bytes, get_json};
+use super::requests::{PeerError, get_bytes, get_json};
 use crate::config::data_dir::discover;
-use crate::replication::group::{Coordinators, FILE, has_others};
+use crate::replication::group::{Coordinators, has_others, stored_nodes};
 
 /// How long to wait for the other coordinators to respond, and for this coordinator to catch up.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,6 +27,8 @@ pub(crate) enum CatchUpError {
     TooSlow,
     #[error("this coordinator does not answer")]
     Unresponsive,
+    #[error("this coordinator has bonfire {0}, so only that version can ask the others")]
+    OtherRelease(String),
 }
 
 /// Waits until this coordinator has caught up, and returns the metrics and log lines in the
@@ -43,6 +45,9 @@ pub(crate) async fn catch_up(data: &Path) -> Result<Vec<ReportBatch>, CatchUpErr
     loop {
         // The group is read before each try, because it may change.
         let (nodes, token) = read_group(data).ok_or(CatchUpError::Stopped)?;
+        if let Some(Err(PeerError::OtherRelease(version))) = own_status(&nodes, &token).await {
+            return Err(CatchUpError::OtherRelease(version));
+        }
         match try_once(&nodes, &token, deadline).await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
             result => return result,
@@ -53,17 +58,25 @@ pub(crate) async fn catch_up(data: &Path) -> Result<Vec<ReportBatch>, CatchUpErr
 /// Whether the data directory belongs to a coordinator in a group, and that coordinator is stopped
 /// or hangs.
 pub async fn is_silent_member(data: &Path) -> bool {
-    let own_status = async {
-        let (nodes, token) = read_group(data)?;
-        status_of(nodes.addresses.get(&nodes.own_id)?, &token).await
+    let is_silent = async {
+        let Some((nodes, token)) = read_group(data) else {
+            return true;
+        };
+        let status = own_status(&nodes, &token).await;
+        !matches!(status, Some(Ok(_) | Err(PeerError::OtherRelease(_))))
     };
-    has_others(data) && own_status.await.is_none()
+    has_others(data) && is_silent.await
+}
+
+/// `None` if this coordinator is no member of the group.
+async fn own_status(nodes: &Coordinators, token: &Token) -> Option<Result<PeerStatus, PeerError>> {
+    let address = nodes.addresses.get(&nodes.own_id)?;
+    Some(get_json(address, token, "/v1/peers").await)
 }
 
 fn read_group(data: &Path) -> Option<(Coordinators, Token)> {
     let (_, token) = discover(data)?;
-    let text = std::fs::read(data.join(FILE)).ok()?;
-    Some((serde_json::from_slice(&text).ok()?, token))
+    Some((stored_nodes(data)?, token))
 }
 
 async fn try_once(
@@ -75,31 +88,26 @@ async fn try_once(
     let mut responding = 1;
     let mut target_index = 0;
     for (_, address) in nodes.others() {
-        let Some(mut status) = status_of(address, token).await else {
+        let Some(status) = status_of(address, token).await else {
             continue;
         };
         if status.generation > nodes.generation {
             return Err(CatchUpError::TooSlow);
         }
 
-        // Earlier versions report no `applied`. They are not asked for reports, because such a
-        // leader would damage its journals by reading them.
-        if status.applied.is_some() {
-            let Some(peer_reports) = reports_of(address, token).await else {
-                continue;
-            };
-            reports.extend(peer_reports);
-            // Reports may just have moved from the peer's journals into a segment, which its log
-            // records. Read the status again, so that `target_index` includes that log entry.
-            let Some(new_status) = status_of(address, token).await else {
-                continue;
-            };
-            status = new_status;
-        }
+        let Some(peer_reports) = reports_of(address, token).await else {
+            continue;
+        };
+        reports.extend(peer_reports);
 
+        // Reports may just have moved from the peer's journals into a segment, which its log
+        // records. Read the status again, so that `target_index` includes that log entry.
+        let Some(status) = status_of(address, token).await else {
+            continue;
+        };
         if status.generation == nodes.generation {
             responding += 1;
-            target_index = target_index.max(status.applied.unwrap_or(0));
+            target_index = target_index.max(status.applied);
         }
     }
 
@@ -115,7 +123,7 @@ async fn try_once(
         let status = status_of(own_address, token)
             .await
             .ok_or(CatchUpError::Unresponsive)?;
-        if status.applied.is_none_or(|applied| applied >= target_index) {
+        if status.applied >= target_index {
             return Ok(reports);
         }
         if Instant::now() >= deadline {

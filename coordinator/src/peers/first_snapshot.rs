@@ -11,6 +11,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
 use bonfire_consensus::{DiskLog, LogStore, SnapshotFile, StateMachine};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -41,6 +42,7 @@ pub(super) async fn save(
     disk: &Disk,
     generation: u64,
 ) -> Result<Option<MembershipChange>, StartError> {
+    convert(disk).await?;
     let (_, last) = disk.runs.progress();
     let (runs_entries, mut entries) = RunsEntries::new(last);
     let data = disk.data.path().to_path_buf();
@@ -78,6 +80,12 @@ pub(super) async fn save(
 
     disk.runs.catch_up().await;
     Ok(change)
+}
+
+async fn convert(disk: &Disk) -> Result<(), StartError> {
+    let data = Arc::clone(&disk.data);
+    let converted = tokio::task::spawn_blocking(move || data.convert()).await;
+    converted.map_err(|_| RunError::Panicked)?
 }
 
 /// Reads the state with which a generation began: 8 bytes with the last log index, then the encoded
@@ -127,6 +135,7 @@ pub(super) async fn enter_generation(
     nodes: &Coordinators,
     from: Option<&str>,
 ) -> Result<(), String> {
+    convert(disk).await.map_err(|e| e.to_string())?;
     if let Some(from) = from {
         fetch_from(disk, from, nodes.generation)
             .await

@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Path, Request, State};
-use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use bonfire_domain::model::metric::ReportBatch;
+use bonfire_domain::model::version::RELEASE;
 use bonfire_domain::{Cluster, Digest};
 use bonfire_store::LocalBlobs;
 use bytes::Bytes;
@@ -24,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::bootstrap::{AuthorityFiles, PeerStatus};
 use super::follower_journals::FollowerJournals;
+use super::versions::{refuse_other_release, with_version};
 use super::{access, first_snapshot, runs_follower};
 use crate::access::caller::caller;
 use crate::access::tls::{AUTHORITY, AUTHORITY_KEY, Encryption};
@@ -49,7 +51,7 @@ use crate::server::disk::Disk;
 use crate::server::listen::bind;
 use crate::tracking::runs::{DATABASE, Runs, copy_runs};
 
-/// Maximum size of a request. Earlier versions send a whole snapshot in a single request.
+/// Maximum size of a request. The largest ones have all reports of the journals.
 const BODY_BYTES_MAX: usize = 512 << 20;
 
 /// The folder in the data directory with temporary copies of the database of runs.
@@ -183,8 +185,9 @@ pub(super) async fn listen(
     // Delete the temporary copies that a crash has left behind.
     let _ = std::fs::remove_dir_all(disk.data.path().join(COPIES_FOLDER));
 
-    let router = Router::new()
-        .route("/v1/peers", get(status))
+    let greeting = Router::new().route("/v1/peers", get(status));
+    let routes = greeting
+        .clone()
         .route("/v1/peers/authority", get(authority))
         .merge(access::routes(disk.tokens.clone()))
         .route("/v1/peers/reports", get(reports))
@@ -206,14 +209,25 @@ pub(super) async fn listen(
         .nest(
             FILES_PATH,
             blobs::routes::<BlobState>().with_state(peer_server.0.files.clone()),
-        )
-        .layer(from_fn(coordinators_only))
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .with_state(peer_server.clone());
+        );
 
     let limits = &config.limits;
     let rules = AuthRules::new(disk.tokens.clone(), limits.call(), None);
-    let router = router.layer(from_fn_with_state(rules, guard));
+    let guarded = |router: Router<PeerServer>| -> Router {
+        router
+            .layer(from_fn(coordinators_only))
+            .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+            .with_state(peer_server.clone())
+            .layer(from_fn_with_state(rules.clone(), guard))
+    };
+
+    // A coordinator of 0.6 that got no status would take this one for lost, and advise `--anew`.
+    let router = guarded(greeting)
+        .nest(&format!("/{RELEASE}"), guarded(routes))
+        .fallback(refuse_other_release)
+        .layer(map_response(async |response: Response| {
+            with_version(response)
+        }));
     let encryption = disk.encryption.clone();
     let acceptor = Acceptor::new(limits, 1, encryption, metrics, Health::default());
     let serving = accept::serve(listener, router, acceptor, stop);
@@ -233,13 +247,12 @@ async fn status(State(peer_server): State<PeerServer>) -> Json<PeerStatus> {
     let encryption = peer_server.0.encryption.as_ref();
     Json(PeerStatus {
         names: encryption.map(Encryption::own_names).unwrap_or_default(),
-        settings: bonfire_domain::model::settings::known(),
         id: nodes.own_id,
         join: peer_server.0.join.iter().cloned().collect(),
         addresses: nodes.addresses,
         generation: nodes.generation,
         has_state: peer_server.0.has_state,
-        applied: Some(peer_server.app().map_or(0, |app| *app.changes().borrow())),
+        applied: peer_server.app().map_or(0, |app| *app.changes().borrow()),
         store: peer_server.0.object_store.as_ref().map(Attachment::record),
         has_ended: peer_server.app().is_some_and(|app| app.has_ended()),
     })

@@ -19,6 +19,7 @@ mod no_leader;
 mod requests;
 mod runs_follower;
 mod start;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

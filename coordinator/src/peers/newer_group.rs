@@ -36,6 +36,8 @@ struct Answers {
     /// The node ids of the members that run.
     running: BTreeSet<u64>,
     has_other_token: bool,
+    /// Each address with another release, and what to do about it.
+    other_releases: BTreeSet<String>,
 }
 
 /// Looks once, before the coordinator takes part in an election.
@@ -74,7 +76,12 @@ pub(super) async fn wait_for(
         }
 
         let nodes = peer_server.nodes();
-        let reason = why_no_leader(&nodes, peer_server.join(), &answers.running, checks);
+        let reason = if answers.other_releases.is_empty() {
+            why_no_leader(&nodes, peer_server.join(), &answers.running, checks)
+        } else {
+            let others: Vec<String> = answers.other_releases.into_iter().collect();
+            format!("waiting for the coordinators {}", others.join(", "))
+        };
         if !reason.is_empty() && reason != last_logged {
             tracing::info!("{reason}");
             last_logged = reason;
@@ -108,6 +115,11 @@ async fn ask_all(peer_server: &PeerServer, token: &Token) -> Answers {
                 answers.running.insert(status.id);
             }
             Err(PeerError::OtherToken) => answers.has_other_token = true,
+            Err(error @ (PeerError::OtherRelease(_) | PeerError::WaitsForUpgrade)) => {
+                answers
+                    .other_releases
+                    .insert(format!("{address} ({error})"));
+            }
             Ok(_) | Err(PeerError::Failed(_)) => {}
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bonfire_domain::model::version::{self, Age, RELEASE, VERSION};
 use bonfire_proto::Token;
 use bonfire_proto::client::Fleet;
 use bytes::Bytes;
@@ -16,6 +17,10 @@ use crate::replication::group::peer_address;
 
 /// Timeout for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The header of each response with the version of its coordinator.
+pub(super) const VERSION_HEADER: &str = "bonfire-version";
+/// The response of a coordinator whose data directory is not converted yet.
+pub(super) const WAITS_FOR_UPGRADE: StatusCode = StatusCode::TOO_EARLY;
 
 /// Why a request has failed.
 #[derive(Debug, thiserror::Error)]
@@ -23,6 +28,12 @@ pub(super) enum PeerError {
     /// The other coordinator does not accept this coordinator's token.
     #[error("it has another token: start this one with --token-file")]
     OtherToken,
+    #[error(
+        "it has bonfire {0}, and this one has {VERSION}: all coordinators need the same release"
+    )]
+    OtherRelease(String),
+    #[error("it waits until more than half of its group has bonfire {RELEASE}")]
+    WaitsForUpgrade,
     #[error("{0}")]
     Failed(String),
 }
@@ -112,8 +123,20 @@ async fn send(
     let to = peer_address(address).ok_or_else(|| failed("the address is not HOST:PORT"))?;
     let fleet = Fleet::at(&to, token).map_err(failed)?;
     let response = fleet.blobs().forward(request, path).await.map_err(failed)?;
-    match response.status() {
-        StatusCode::UNAUTHORIZED => Err(PeerError::OtherToken),
+    let header = response.headers().get(VERSION_HEADER);
+    match (
+        header.and_then(|value| value.to_str().ok()),
+        response.status(),
+    ) {
+        (Some(other), _) if version::compare(other, VERSION) != Age::Same => {
+            Err(PeerError::OtherRelease(other.to_owned()))
+        }
+        // These releases neither name their version nor know the path.
+        (None, StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED) => {
+            Err(PeerError::OtherRelease("0.6 or older".to_owned()))
+        }
+        (_, StatusCode::UNAUTHORIZED) => Err(PeerError::OtherToken),
+        (_, WAITS_FOR_UPGRADE) => Err(PeerError::WaitsForUpgrade),
         _ => Ok(response),
     }
 }

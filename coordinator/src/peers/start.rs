@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::interface::{self, PeerServer};
-use super::{Node, anew, bootstrap, first_snapshot, runs_follower};
+use super::{Node, anew, bootstrap, first_snapshot, runs_follower, versions};
 use crate::config::CoordinatorConfig;
 use crate::config::data_dir::has_log;
 use crate::config::error::{RunError, StartError};
@@ -26,6 +26,7 @@ pub(crate) async fn start(
 ) -> Result<RunningCoordinator, StartError> {
     let config = Arc::new(config);
     bootstrap::prepare(&config).await?;
+    versions::wait_for_majority(&config, &shutdown).await?;
     let disk_config = Arc::clone(&config);
     let mut disk = tokio::task::spawn_blocking(move || Disk::open(&disk_config))
         .await

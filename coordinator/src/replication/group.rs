@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use bonfire_domain::model::version::RELEASE;
 use serde::{Deserialize, Serialize};
 
 use crate::config::data_dir::{io_error, write_private};
@@ -42,20 +43,19 @@ pub(crate) fn is_joined(data: &Path) -> bool {
     data.join(FILE).exists()
 }
 
+/// The group of a data directory. `None` if it has none, or the file cannot be read.
+pub(crate) fn stored_nodes(data: &Path) -> Option<Coordinators> {
+    serde_json::from_slice(&std::fs::read(data.join(FILE)).ok()?).ok()
+}
+
 /// Whether a data directory belongs to a group that has formed, and has other coordinators.
 pub(crate) fn has_others(data: &Path) -> bool {
-    stored_group(data).is_some_and(|nodes| nodes.addresses.len() > 1)
+    stored_nodes(data).is_some_and(|nodes| nodes.addresses.len() > 1)
 }
 
 /// The node id of a data directory that belongs to one of several coordinators.
 pub fn node_of(data: &Path) -> Option<u64> {
-    stored_group(data).map(|nodes| nodes.own_id)
-}
-
-/// `None` if the data directory has no group, or its file cannot be read.
-pub(crate) fn stored_group(data: &Path) -> Option<Coordinators> {
-    let text = std::fs::read(data.join(FILE)).ok()?;
-    serde_json::from_slice(&text).ok()
+    Some(stored_nodes(data)?.own_id)
 }
 
 /// Stores the group.
@@ -70,9 +70,10 @@ pub(crate) fn peer_socket_address(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip(), address.port().saturating_add(1))
 }
 
-/// Like [`peer_socket_address`], for an address as text.
+/// Like [`peer_socket_address`], for an address as text, and with the beginning of all paths. That
+/// is the release, so a coordinator of another release does not act on any request.
 pub(crate) fn peer_address(address: &str) -> Option<String> {
     let (host, port) = address.rsplit_once(':')?;
     let port: u16 = port.parse().ok()?;
-    Some(format!("{host}:{}", port.checked_add(1)?))
+    Some(format!("{host}:{}/{RELEASE}", port.checked_add(1)?))
 }

@@ -106,13 +106,6 @@ impl MessageSender {
 
             match self.post(&path, chunk).await {
                 Some(status) if status.is_success() && !self.queue.is_closed() => {}
-                // Earlier versions only take whole messages.
-                Some(StatusCode::NOT_FOUND) => {
-                    let mut body = BytesMut::new();
-                    append_message(&mut body, message);
-                    self.post(&self.path, body.freeze()).await;
-                    return;
-                }
                 _ => return,
             }
         }

@@ -5,4 +5,3 @@ pub(crate) mod chunks;
 pub(crate) mod group;
 pub(crate) mod messages;
 pub(crate) mod replicator;
-pub(crate) mod settings;

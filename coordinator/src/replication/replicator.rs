@@ -217,15 +217,6 @@ impl Replicator {
             .block_on(self.copy_reports(journal, false, body.into()))
     }
 
-    /// A client for each of the other coordinators.
-    pub(super) fn clients(&self) -> Vec<HttpClient> {
-        self.0
-            .peers
-            .iter()
-            .map(|peer| peer.client.clone())
-            .collect()
-    }
-
     /// Number of other coordinators.
     pub(crate) fn peer_count(&self) -> usize {
         self.0.peers.len()

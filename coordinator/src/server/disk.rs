@@ -18,7 +18,7 @@ use crate::tracking::runs::Runs;
 
 /// The open parts of a data directory, without the log.
 pub(crate) struct Disk {
-    pub(crate) data: DataDir,
+    pub(crate) data: Arc<DataDir>,
     pub(crate) encryption: Option<Encryption>,
     pub(crate) tokens: Tokens,
     pub(crate) worker_token: Option<Token>,
@@ -74,7 +74,7 @@ impl Disk {
             tokens,
             mlflow,
             worker_token,
-            data,
+            data: Arc::new(data),
             encryption,
             blobs,
             runs,
@@ -96,7 +96,9 @@ impl Disk {
         BlobStores::new(&self.blobs, &self.runs, self.store.is_some())
     }
 
+    /// Converts the directory first, if an earlier release has written it.
     pub(crate) fn open_log(&self) -> Result<(DiskLog, Recovered), StartError> {
+        self.data.convert()?;
         let (mut log, recovered) = DiskLog::open(&self.data.log()).map_err(StartError::Log)?;
         log.guard_writes(self.data.ownership.write_guard());
         check_log_not_lost(&self.data, &self.blobs, &recovered)?;

@@ -18,7 +18,6 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::full_disk::hand_over_when_full;
-use super::older_coordinators::watch_versions;
 use super::unreachable_store::hand_over_without_store;
 use crate::api::auth::{AuthRules, guard};
 use crate::api::context::Context;
@@ -284,7 +283,6 @@ impl LeaderServices {
             )),
             tokio::spawn(hand_over_when_full(context.clone())),
             tokio::spawn(hand_over_without_store(context.clone(), disk.store.clone())),
-            tokio::spawn(watch_versions(context.clone())),
             tokio::spawn(pools),
         ]);
 

@@ -2,11 +2,11 @@
 
 pub(crate) mod accept;
 pub(crate) mod connections;
+mod conversion;
 pub(crate) mod disk;
 mod full_disk;
 mod held_steps;
 pub(crate) mod leader_services;
 pub(crate) mod listen;
-mod older_coordinators;
 pub(crate) mod running;
 mod unreachable_store;

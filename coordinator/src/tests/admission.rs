@@ -122,7 +122,6 @@ async fn a_refused_step_leaves_the_other_one_undone() {
     let changed = fleet
         .change(change("train.device", "cpu", action))
         .await
-        .unwrap()
         .unwrap();
     assert_eq!(changed.name, "a/0");
     assert_eq!(changed.changes, ["train.device from auto to cpu"]);

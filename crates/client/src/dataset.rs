@@ -58,11 +58,7 @@ pub async fn store_source(
 /// The fleet does not answer.
 pub async fn usable_name(client: &Client, name: String) -> Result<String, Error> {
     let path = format!("{}/{}/usable", documents::DATASETS, api::escape(&name));
-    match documents::get(&client.fleet, &path).await {
-        // Earlier coordinators have no submitters.
-        Err(failure) if failure.kind == ErrorKind::NotFound => Ok(name),
-        found => found,
-    }
+    documents::get(&client.fleet, &path).await
 }
 
 /// The dataset with exactly this name, if there is one.

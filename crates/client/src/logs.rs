@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_proto::client::{ClientError, Fleet};
+use bonfire_proto::client::Fleet;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
-use crate::documents::{get, read, resolve_trial, trial_path};
+use crate::documents::{get, resolve_trial, trial_path};
 
 /// An entry of `trial logs ID -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -14,7 +14,7 @@ pub struct LogEntry {
     pub attempt: u32,
     pub time: String,
     pub text: String,
-    /// Its number among the lines of its attempt. Coordinators up to version 0.3.0 have none.
+    /// Its number among the lines of its attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub line: Option<usize>,
 }
@@ -26,7 +26,6 @@ pub struct LogReader {
     /// If set, reading begins with so many of the newest lines.
     tail: Option<usize>,
     last_lines: BTreeMap<u32, usize>,
-    count: usize,
     /// That of the trial's document, once it is known. So `last` stays the same trial.
     path: Option<String>,
 }
@@ -61,15 +60,7 @@ impl LogReader {
             || format!("after={}", positions.join(",")),
             |count| format!("tail={}", count.max(1)),
         );
-        let mut lines: Vec<LogEntry> = match fleet.get(&format!("{path}/logs?{query}")).await {
-            // An older coordinator only knows `from`.
-            Err(ClientError::InvalidRequest(_)) => {
-                get(fleet, &format!("{path}/logs?from={}", self.count)).await?
-            }
-            response => read(&response?.json)?,
-        };
-        self.count += lines.len();
-
+        let mut lines: Vec<LogEntry> = get(fleet, &format!("{path}/logs?{query}")).await?;
         self.last_lines.extend(
             lines
                 .iter()

@@ -17,23 +17,7 @@ pub struct Target<'a> {
 
 /// The workers that `fleet list` shows.
 pub fn listed(fleet: &FleetDocument) -> Vec<WorkerDocument> {
-    let closed = fleet.closed.as_deref().unwrap_or_default();
-    [&fleet.workers[..], &fleet.lost[..], closed].concat()
-}
-
-/// Checks that the coordinator knows closures. An earlier one would drain a whole worker instead of
-/// one GPU.
-///
-/// # Errors
-/// It is too old.
-pub fn check_coordinator(fleet: &FleetDocument) -> Result<(), Error> {
-    match fleet.closed {
-        Some(_) => Ok(()),
-        None => Err(Error::invalid(
-            "the coordinator is an older version of bonfire, which can only drain and resume whole workers",
-        )
-        .hint("upgrade it, or use fleet drain without --gpu, --reason and --dry-run")),
-    }
+    [&fleet.workers[..], &fleet.lost[..], &fleet.closed[..]].concat()
 }
 
 /// What a program loses if it is told to stop.

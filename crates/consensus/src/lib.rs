@@ -23,5 +23,7 @@ pub use config::{HostConfig, OpenError};
 pub use event::{Batch, Capture, Input, Output, Refusal, Role, SnapshotFile};
 pub use guard::{MESSAGE_BYTES_MAX, is_heartbeat};
 pub use host::{Host, Opened};
-pub use log::{DiskLog, LogDone, LogError, LogStore, LogThread, MemoryLog, Recovered};
+pub use log::{
+    Converter, DiskLog, LogDone, LogError, LogStore, LogThread, MemoryLog, Recovered, StagedLog,
+};
 pub use machine::{RestoreError, StateMachine};

@@ -13,7 +13,7 @@ mod fake;
 use std::io;
 use std::path::PathBuf;
 
-pub use disk::DiskLog;
+pub use disk::{Converter, DiskLog, StagedLog};
 pub use memory::MemoryLog;
 pub use replay::Recovered;
 pub use thread::{LogDone, LogThread};
@@ -82,6 +82,14 @@ pub enum LogError {
         path: PathBuf,
         found: u16,
         supported: u16,
+    },
+    #[error(
+        "cannot convert {part} of {path} ({problem}): the log is unchanged, so start the version of bonfire that wrote it"
+    )]
+    Conversion {
+        path: PathBuf,
+        part: String,
+        problem: String,
     },
     #[error("the log cannot be used after an earlier error: restart the coordinator")]
     Broken,

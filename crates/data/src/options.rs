@@ -114,6 +114,7 @@ impl ImportOptions {
         };
         let mut options = ImportOptions::of(data);
         options.is_for_program = spec.program.is_some();
+        options.refuses_impossible_dates |= spec.gets_dates_version_2();
         let may_read_images =
             matches!(spec.model, ModelSpec::Cnn { .. } | ModelSpec::Pretrained(_));
         options.needs_images |= may_read_images && data.image.is_none() && data.text.is_none();

@@ -9,12 +9,12 @@ mod lanes;
 
 use std::ops::Range;
 
-use bonfire_spec::dataset::{BLOCK_ROWS, PreparedManifest};
+use bonfire_spec::dataset::PreparedManifest;
 use bonfire_spec::spec::{Shuffle, Spec};
 use bonfire_spec::validate::batches_per_epoch;
 
 use crate::checksums::chunk_rows;
-use blocks::{BlockEpoch, BlockOrder, window_blocks};
+use blocks::{BlockEpoch, BlockOrder};
 use lanes::{Batches, LaneEpoch, LaneOrder};
 
 /// The positions that virtual shard `shard` of `v` gets from a batch of `b` samples that begins at
@@ -52,12 +52,13 @@ impl Order {
                 .strategy
                 .map_or(1, |s| s.inner_steps.max(1).into()),
         };
-        let lanes = LaneOrder::new(batches, chunk_rows(row_bytes), shuffle, spec.train.seed);
-        match lanes.filter(|_| spec.has_sharded_rows() && !spec.model.is_trees()) {
-            Some(lanes) => Order(Kind::Lanes(lanes)),
-            None => {
-                let bytes = rows.saturating_mul(row_bytes);
-                let window = window_blocks(shuffle, bytes, rows.div_ceil(BLOCK_ROWS));
+        match LaneOrder::new(batches, chunk_rows(row_bytes), shuffle, spec.train.seed) {
+            Some(lanes) if !spec.model.is_trees() => Order(Kind::Lanes(lanes)),
+            _ => {
+                let window = match shuffle {
+                    Shuffle::Auto => u64::MAX,
+                    Shuffle::Blocks(blocks) => blocks.into(),
+                };
                 Order::of_blocks(rows, window, spec.train.seed)
             }
         }

@@ -10,6 +10,7 @@ pub mod messages;
 pub mod model;
 pub mod placement;
 pub mod session;
+pub mod stored;
 pub mod view;
 
 pub use bonfire_search as search;

@@ -11,10 +11,9 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use crate::model::capability::{ANY_SLOTS, Capabilities};
 use crate::model::worker::{SlotInfo, WorkerInfo};
 use crate::spec::Spec;
-use capacity::{FreePlace, SlotRules, UnitSet, members_in_memory, unit_sets};
+use capacity::{FreePlace, UnitSet, members_in_memory, unit_sets};
 pub(crate) use fit::check_worker_fit;
 
 use crate::model::unschedulable::Unschedulable;
@@ -26,7 +25,7 @@ pub use gpu::{
 pub use load::{Load, QUEUE_PER_SLOT};
 pub use requirements::ResourceRequirements;
 
-/// Label of workers that run users' programs. Old workers lack this label, and cannot run programs.
+/// Label of workers that run users' programs.
 pub const PROGRAMS: &str = "programs";
 
 /// Label with the version of a worker's `python3`, such as `3.12`. A pickled function runs only on
@@ -60,10 +59,10 @@ pub(crate) fn memory_left(worker: &WorkerInfo, load: &Load) -> u64 {
         .saturating_sub(load.memory_bytes(worker.worker))
 }
 
-pub(crate) fn members_max(spec: &Spec, unit_sets: &[UnitSet<'_>], any_slots: bool) -> usize {
+pub(crate) fn members_max(spec: &Spec, unit_sets: &[UnitSet<'_>]) -> usize {
     unit_sets
         .iter()
-        .map(|unit_set| unit_set.members_max(spec, any_slots))
+        .map(|unit_set| unit_set.members_max(spec))
         .sum()
 }
 
@@ -93,7 +92,7 @@ pub fn must_mix_models<'a, D: AsRef<str> + 'a>(
 
         let mut on_worker = BTreeMap::<&str, usize>::new();
         for unit_set in unit_sets(spec, labels, devices, true).unwrap_or_default() {
-            *on_worker.entry(unit_set.model).or_default() += unit_set.members_max(spec, true);
+            *on_worker.entry(unit_set.model).or_default() += unit_set.members_max(spec);
         }
 
         for (model, model_members) in on_worker {
@@ -152,7 +151,7 @@ pub fn check_fit(
     devices: &[impl AsRef<str>],
 ) -> Result<usize, Unschedulable> {
     check_worker_fit(spec, labels, memory)?;
-    let members = members_max(spec, &unit_sets(spec, labels, devices, false)?, true);
+    let members = members_max(spec, &unit_sets(spec, labels, devices, false)?);
     Ok(members.min(members_in_memory(spec, memory)))
 }
 
@@ -161,24 +160,17 @@ pub fn check_fit(
 pub fn reserve_free_places(
     spec: &Spec,
     worker: &WorkerInfo,
-    capabilities: Capabilities,
     load: &mut Load,
     members_requested: usize,
 ) -> usize {
-    if check_worker_fit(spec, &worker.labels, worker.memory).is_err()
-        || capabilities.check(spec).is_err()
-    {
+    if check_worker_fit(spec, &worker.labels, worker.memory).is_err() {
         return 0;
     }
 
-    let rules = SlotRules {
-        any_slots: capabilities.has(ANY_SLOTS),
-        attempts_max: 1,
-    };
     let unit_sets = unit_sets(spec, &worker.labels, &worker.slots, false).unwrap_or_default();
     let mut free: Vec<FreePlace<'_>> = unit_sets
         .iter()
-        .flat_map(|unit_set| unit_set.free(spec, worker, load, rules))
+        .flat_map(|unit_set| unit_set.free(spec, worker, load, 1))
         .collect();
     free.sort_unstable();
     free.truncate(members_requested.min(members_in_memory(spec, memory_left(worker, load))));

@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bonfire_domain::cluster::invariants;
 use bonfire_domain::cluster::{SweepState, TrialState};
 use bonfire_domain::leader::{Action, Answer, Input, Time};
-use bonfire_domain::messages::command::{ClientReport, Command, SweepAction, decode, encode};
+use bonfire_domain::messages::command::{ClientReport, Command, SweepAction};
 use bonfire_domain::messages::effect::Effect;
 use bonfire_domain::search::{Ending, Event};
+use bonfire_domain::stored::{decode_entry, encode_entry};
 use bonfire_domain::{
     Attempt, AttemptId, Cluster, Leader, LeaderConfig, LogIndex, Now, Suggester, SweepId, TrialId,
     WallMs, spec,
@@ -109,11 +110,12 @@ impl Simulation {
             values: BTreeMap::new(),
         };
         let spec = spec::check(text(scheduler).as_bytes(), &[]).unwrap();
-        let create = Command::CreateSweep {
+        let create = Command::SubmitSweep {
             request: 1,
             name: "p".to_owned(),
             spec: spec.canonical(),
             dataset: None,
+            origin: Default::default(),
             at: WallMs(0),
         };
         sim.apply(None, vec![create]);
@@ -128,7 +130,7 @@ impl Simulation {
     }
 
     fn apply(&mut self, tag: Option<u64>, commands: Vec<Command>) -> Vec<Effect> {
-        self.log.push(encode(&commands));
+        self.log.push(encode_entry(&commands));
         let index = LogIndex(self.log.len() as u64);
         let mut effects = Vec::new();
         for command in commands {
@@ -185,6 +187,7 @@ impl Simulation {
         let command = Command::Tell {
             id: AttemptId { trial, attempt },
             report: report.clone(),
+            metrics: Default::default(),
             at: WallMs(self.now),
         };
         let effects = self.apply(None, vec![command]);
@@ -286,7 +289,7 @@ impl Simulation {
                 self.waiting.clear();
                 let config = LeaderConfig::default();
                 for (_, commands) in proposed.into_iter().filter(|_| applies) {
-                    self.log.push(encode(&commands));
+                    self.log.push(encode_entry(&commands));
                     let index = LogIndex(self.log.len() as u64);
                     for command in commands {
                         self.cluster.apply(index, command);
@@ -380,7 +383,7 @@ proptest! {
         // Replaying the log gives the same state.
         let mut replayed = Cluster::new();
         for (i, entry) in sim.log.iter().enumerate() {
-            for command in decode(entry).unwrap() {
+            for command in decode_entry(entry).unwrap() {
                 replayed.apply(LogIndex(i as u64 + 1), command);
             }
         }
@@ -411,6 +414,7 @@ fn tell_value(sim: &mut Simulation, n: usize, at: Option<u64>, value: f64) -> (V
     let command = Command::Tell {
         id: AttemptId { trial, attempt },
         report,
+        metrics: Default::default(),
         at,
     };
     let mut learned = Vec::new();

@@ -1,8 +1,9 @@
 //! Reads the files in `tests/released`, which released versions wrote.
 #![allow(clippy::unwrap_used)]
 
-use bonfire_domain::cluster::{ONLY_FOR_THE_BEST, SnapshotError, Sweep, SweepState, TrialState};
+use bonfire_domain::cluster::{ONLY_FOR_THE_BEST, Sweep, SweepState, TrialState};
 use bonfire_domain::model::checkpoint::CheckpointManifest;
+use bonfire_domain::stored::{DecodeError, convert_snapshot};
 use bonfire_domain::{Attempt, Cluster, Digest, WallMs, WorkerId};
 
 const FORMAT_6: &[u8] = include_bytes!("../../../tests/released/snapshot-6.bin");
@@ -127,16 +128,14 @@ fn all_13_sections_have_their_values() {
     );
 }
 
-/// Postcard stores no names, so this fails if a stored type gains, loses or moves a field.
 #[test]
-fn snapshots_are_encoded_to_the_released_bytes() {
-    let again = |bytes| Cluster::decode(bytes).unwrap().encode();
-    assert!(again(ALL_SECTIONS) == ALL_SECTIONS);
-    assert!(again(FORMAT_9) == FORMAT_9);
-    assert!(again(FORMAT_8) == FORMAT_8);
-    assert!(again(FORMAT_7) == FORMAT_7);
-    // Format 7 ends with the list of what users did, which is empty here.
-    assert!(again(FORMAT_6) == [&[7, 0], &FORMAT_6[2..], &[0]].concat());
+fn a_converted_snapshot_has_the_same_state() {
+    for old in [FORMAT_6, FORMAT_7, FORMAT_8, FORMAT_9, ALL_SECTIONS] {
+        let converted = convert_snapshot(old).unwrap().unwrap();
+        assert_eq!(Cluster::decode(&converted), Cluster::decode(old));
+        assert_eq!(convert_snapshot(&converted), Ok(None));
+        assert!(converted.len() < old.len() * 3 / 2);
+    }
 }
 
 #[test]
@@ -146,11 +145,14 @@ fn unknown_data_at_the_end_of_a_snapshot_is_refused() {
     assert_eq!(Cluster::decode(&with_sections(&[0])), released);
     assert_eq!(Cluster::decode(&with_sections(&[1, 1, 1, 0])), released);
     let unknown = Cluster::decode(&with_sections(&[1, 77, 1, 0]));
-    assert_eq!(unknown, Err(SnapshotError::Section { tag: 77 }));
+    assert_eq!(
+        unknown,
+        Err(DecodeError::Content("section 77 is unknown".to_owned()))
+    );
     // The section with names, in CBOR: `{}` and `{"new": 1}`.
     assert_eq!(Cluster::decode(&with_sections(&[1, 23, 1, 0xa0])), released);
     let unknown = Cluster::decode(&with_sections(b"\x01\x17\x06\xa1\x63new\x01"));
-    assert!(matches!(unknown, Err(SnapshotError::Field { .. })));
+    assert!(unknown.is_err_and(|error| error.to_string().contains("`new`")));
     assert!(Cluster::decode(&[FORMAT_8, &[0, 0]].concat()).is_err());
 }
 

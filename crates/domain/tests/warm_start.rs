@@ -31,11 +31,12 @@ impl Log {
             "kind: sweep\nversion: 1\nname: t\ntrials: external\nsearch:\n  limit: {{ trials: 999 }}\n{search}"
         );
         let spec = check(text.as_bytes(), &[]).unwrap();
-        let effects = self.apply(Command::CreateSweep {
+        let effects = self.apply(Command::SubmitSweep {
             request: self.index + 1,
             name: name.to_owned(),
             spec: spec.canonical(),
             dataset: None,
+            origin: Default::default(),
             at: AT,
         });
         match effects.as_slice() {
@@ -74,7 +75,12 @@ impl Log {
                 reason: String::new(),
             },
         };
-        self.apply(Command::Tell { id, report, at: AT });
+        self.apply(Command::Tell {
+            id,
+            report,
+            metrics: Default::default(),
+            at: AT,
+        });
     }
 
     fn first_suggestions(&self, sweep: SweepId) -> Vec<Assignment> {

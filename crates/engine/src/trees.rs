@@ -9,7 +9,6 @@ mod bins;
 mod categories;
 mod evaluation;
 pub(crate) mod forest;
-mod forust;
 mod grow;
 mod histogram;
 mod loss;
@@ -22,7 +21,7 @@ use std::sync::Arc;
 
 use bonfire_spec::Batch;
 use bonfire_spec::dataset::Encoding;
-use bonfire_spec::spec::{Spec, TreeMethod, TreesSpec};
+use bonfire_spec::spec::{Spec, TreesSpec};
 
 use crate::error::{SavedError, TrainError};
 use crate::metrics::MetricName;
@@ -41,7 +40,6 @@ use rows::{AllRows, Rows, values_of};
 pub(crate) struct Booster {
     settings: TreesSpec,
     seed: u64,
-    method: TreeMethod,
     info: ModelInfo,
     forest: Forest,
     /// `None` if the trees only predict.
@@ -63,7 +61,6 @@ impl Booster {
         Booster {
             settings,
             seed: spec.train.seed,
-            method: spec.tree_method(),
             forest: Forest::new(inputs, loss.outputs()),
             info: ModelInfo::without_tensors(loss),
             training: None,
@@ -79,14 +76,18 @@ impl RoundTrainer for Booster {
     ) -> Result<BinnedRows, TrainError> {
         let inputs = self.forest.inputs;
         let loss = &self.info.loss_function;
-        let rows = AllRows::read(inputs, loss, self.method, encodings, batches)?;
+        let rows = AllRows::read(inputs, loss, encodings, batches)?;
         Ok(BinnedRows(Arc::new(rows)))
     }
 
-    fn use_rows(&mut self, rows: BinnedRows) -> Result<(), TrainError> {
+    fn use_rows(
+        &mut self,
+        rows: BinnedRows,
+        batches: &mut dyn Iterator<Item = Batch>,
+    ) -> Result<(), TrainError> {
         let rows = rows.0.downcast().map_err(|_| SavedError::Trees)?;
         self.training = Some(Training {
-            rows: Rows::new(rows, &mut self.forest, &self.info.loss_function)?,
+            rows: Rows::new(rows, &mut self.forest, &self.info.loss_function, batches)?,
             evaluated: ScoreCache::default(),
         });
         Ok(())

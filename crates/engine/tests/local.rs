@@ -18,7 +18,7 @@ fn with_local_updates(mut toy: Toy, codec: Codec) -> Toy {
         codec,
         outer_lr: 0.7,
         outer_momentum: 0.9,
-        rounds_sum: codec == Codec::Int8,
+        ..LocalUpdates::default()
     });
     toy
 }

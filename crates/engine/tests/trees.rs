@@ -15,7 +15,7 @@ const INPUT: InputShape = InputShape::Features(4);
 
 fn spec(settings: &str) -> Spec {
     let text = format!(
-        "kind: sweep\nversion: 1\nname: a\ndata: {{ dataset: a, label: y }}\ntask: classification\nmodel: {{ kind: trees, {settings} }}\ntrain: {{ trees_version: 2 }}"
+        "kind: sweep\nversion: 1\nname: a\ndata: {{ dataset: a, label: y }}\ntask: classification\nmodel: {{ kind: trees, {settings} }}"
     );
     check(text.as_bytes(), &[]).unwrap()
 }
@@ -102,7 +102,7 @@ fn train(
     }
     let mut batches = std::iter::once(rows(1, count, classes));
     let binned = trainer.bin_rows(&encodings(), &mut batches).unwrap();
-    trainer.use_rows(binned).unwrap();
+    trainer.use_rows(binned, &mut std::iter::empty()).unwrap();
     for round in rounds {
         trainer.round(round).unwrap();
         // Later evaluations build on this one.
@@ -137,17 +137,13 @@ fn trees_learn_from_numbers_gaps_and_categories() {
 
 #[test]
 fn resuming_on_other_threads_gives_the_same_trees() {
-    for (version, has_small_categories, classes, count, settings) in [
-        (2, false, 1, 40_000, ""),
-        (2, false, 2, 9_000, "row_share: 0.5, l2: 0"),
-        (2, false, 4, 900, "row_share: 0.7, column_share: 0.6"),
-        (2, true, 4, 300, "row_share: 0.7"),
-        (1, false, 1, 40_000, ""),
-        (1, false, 4, 900, "row_share: 0.7, column_share: 0.6"),
+    for (classes, count, settings) in [
+        (1, 40_000, ""),
+        (2, 9_000, "row_share: 0.5, l2: 0"),
+        (4, 900, "row_share: 0.7, column_share: 0.6"),
+        (4, 300, "row_share: 0.7"),
     ] {
-        let mut spec = spec(settings);
-        spec.train.trees_version = Some(version);
-        spec.train.small_categories = Some(has_small_categories);
+        let spec = spec(settings);
         let on_threads = |threads, from: Option<&Saved>, rounds| {
             let pool = rayon::ThreadPoolBuilder::new()
                 .num_threads(threads)
@@ -166,10 +162,9 @@ fn resuming_on_other_threads_gives_the_same_trees() {
 
 #[test]
 fn threads_may_change_between_rounds() {
-    for (version, classes, count) in [(2, 1, 40_000), (2, 4, 9_000), (1, 2, 40_000)] {
-        let mut spec = spec("row_share: 0.9");
-        spec.train.trees_version = Some(version);
-        check_changing_threads(&format!("version {version}, {classes} classes"), |change| {
+    for (classes, count) in [(1, 40_000), (4, 9_000)] {
+        let spec = spec("row_share: 0.9");
+        check_changing_threads(&format!("{classes} classes"), |change| {
             change();
             let mut trainer = train(&spec, classes, count, None, 0..0);
             let mut results = Vec::new();

@@ -142,16 +142,12 @@ pub(super) fn start<'a>(
         written.map_err(io_failed("write the member list"))?;
     }
 
-    let all_upload = connections
-        .as_ref()
-        .is_some_and(|connections| connections.all_upload);
     let group = connections.map(|connections| connections.group);
     let shards = CheckpointWriter::start(
         trial,
         launch.folder.shards.clone(),
         group,
         local.blobs.clone(),
-        all_upload,
     )
     .map_err(io_failed("start a thread"))?;
 

@@ -244,11 +244,12 @@ impl TableFleet {
 
     fn submit(&mut self) {
         let spec = self.trainer.spec();
-        let command = Command::CreateSweep {
+        let command = Command::SubmitSweep {
             request: 1,
             name: spec.name.clone(),
             spec: spec.canonical(),
             dataset: None,
+            origin: Default::default(),
             at: self.time().wall,
         };
         let effects = self.apply(vec![command]);

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use bonfire_domain::leader::{Input, Time};
 use bonfire_domain::messages::command::Command;
 use bonfire_domain::messages::order::{Order, StartOrder, WorkerEvent, WorkerStatus};
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::checkpoint::Checkpoint;
 use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
@@ -135,7 +134,6 @@ fn connect(machine: u64) -> Input {
             version: "simulated".to_owned(),
             numerics: "simulated".to_owned(),
         },
-        capabilities: Capabilities::ALL,
         status: WorkerStatus {
             first_unacknowledged: 1,
             ..WorkerStatus::default()
@@ -157,11 +155,12 @@ impl Lab<'_> {
 
     fn submit(&mut self, index: usize) {
         let job = &self.jobs[index];
-        let command = Box::new(Command::CreateSweep {
+        let command = Box::new(Command::SubmitSweep {
             request: index as u64,
             name: format!("job-{index}"),
             spec: job.spec.canonical(),
             dataset: None,
+            origin: Default::default(),
             at: self.time().wall,
         });
         let who = job.user.clone();

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bonfire_consensus::{RestoreError, StateMachine};
-use bonfire_domain::messages::command;
 use bonfire_domain::messages::effect::Effect;
+use bonfire_domain::stored;
 use bonfire_domain::{Cluster, LogIndex};
 
 /// [`Cluster`] as a state machine of the log.
@@ -17,7 +17,7 @@ impl StateMachine for ClusterMachine {
     type Effect = Effect;
 
     fn apply(&mut self, index: u64, entry: &[u8]) -> Vec<Effect> {
-        let commands = command::decode(entry).unwrap_or_default();
+        let commands = stored::decode_entry(entry).unwrap_or_default();
         let cluster = Arc::make_mut(&mut self.cluster);
         commands
             .into_iter()

@@ -6,8 +6,9 @@ use bonfire_consensus::{
     Batch, Host, HostConfig, Input as LogInput, LogStore, MemoryLog, Output, Role,
 };
 use bonfire_domain::leader::{Action, Input, Time};
-use bonfire_domain::messages::command;
+use bonfire_domain::messages::command::Command;
 use bonfire_domain::messages::effect::Effect;
+use bonfire_domain::stored;
 use bonfire_domain::{Cluster, Digest, Leader, LeaderConfig, LogIndex, Suggester};
 
 use crate::machine::ClusterMachine;
@@ -145,9 +146,9 @@ impl Node {
         time: Time,
         log: &mut MemoryLog,
         tag: u64,
-        command: command::Command,
+        command: Command,
     ) -> Vec<NodeRequest> {
-        let data = command::encode(&[command]);
+        let data = stored::encode_entry(&[command]);
         let tag = tag | CLIENT_TAG;
         self.step_host(time, log, LogInput::Propose { tag, data })
     }
@@ -305,7 +306,7 @@ impl FollowUps {
             match action {
                 Action::Propose { tag, commands } => self.inputs.push(LogInput::Propose {
                     tag,
-                    data: command::encode(&commands),
+                    data: stored::encode_entry(&commands),
                 }),
                 other => self.requests.push(NodeRequest::Act(other)),
             }

@@ -8,7 +8,7 @@ mod record;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use bonfire_client::{Client, Error, ErrorKind, api, text};
+use bonfire_client::{Client, Error, api, text};
 use bonfire_domain::Digest;
 use bonfire_proto::bodies::SourceConsent;
 use serde_json::{Value, json};
@@ -199,17 +199,9 @@ pub async fn remember(client: &Client, name: &str, source: &DatasetSource) -> Re
 /// upgrade.
 async fn ask_fleet(client: &Client, name: &str) -> Result<(Record, Option<DatasetSource>), Error> {
     let path = format!("/v1/sources/{}/consent", api::escape(name));
-    let (fleet, unchanged) = match client.api().get::<SourceConsent>(&path).await {
-        Ok(found) => (Some(found.fleet), found.unchanged),
-        // An earlier coordinator does not know the path, or forbids it. It cannot say whether a
-        // source has changed.
-        Err(failure) if matches!(failure.kind, ErrorKind::NotFound | ErrorKind::Invalid) => {
-            (None, None)
-        }
-        Err(failure) => return Err(failure),
-    };
+    let SourceConsent { fleet, unchanged } = client.api().get(&path).await?;
     let unchanged = unchanged.and_then(|source| serde_json::from_value(source).ok());
-    let record = Record::new(fleet.as_deref(), &client.place(), name, client.reporter);
+    let record = Record::new(&fleet, &client.place(), name, client.reporter);
     Ok((record, unchanged))
 }
 

@@ -265,18 +265,14 @@ impl Preparation {
                 ..network.clone()
             }),
             has_features: spec.model.is_head(),
-            for_trees: spec.model.is_trees() && spec.has_own_grower(),
+            for_trees: spec.model.is_trees() && spec.has_tree_inputs(),
             dates: data.date_columns().to_vec(),
             has_dates_version_2: data.has_dates_version_2(),
             weight: data.weight.clone(),
             embed: (data.embed.iter())
                 .map(|(column, embedding)| (column.clone(), embedding.without_origin()))
                 .collect(),
-            // Other rows are the same in both versions, and keep their key.
-            indexes_categories: spec.has_sharded_rows()
-                && !spec.model.is_trees()
-                && data.image.is_none()
-                && data.text.is_none(),
+            indexes_categories: spec.indexes_categories(),
             source: spec
                 .continuation
                 .source

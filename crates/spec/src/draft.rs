@@ -212,13 +212,6 @@ fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
         }
     }
 
-    if choice.has_dates(table) {
-        line(
-            "  dates_version: 2 # the newest rules for the weekday, month and so on of dates"
-                .into(),
-        );
-    }
-
     line("  # missing: drop # leaves out rows with an empty cell; fill, the default, fills these cells".into());
     let is_table = matches!(choice.input, ChosenInput::Table);
     if table.valid.is_none() {

@@ -107,9 +107,6 @@ impl HttpClient {
         self.post("/v1/ranges/places", &source)
             .await
             .map_err(|error| match error {
-                ClientError::NotFound(_) => ClientError::InvalidRequest(
-                    "the coordinator is too old to leave files in place: upgrade it".to_owned(),
-                ),
                 ClientError::Failed {
                     reason,
                     retry: false,
@@ -230,7 +227,7 @@ impl HttpClient {
             let urls: Vec<Option<String>> = match self.post("/v1/ranges/addresses", &objects).await
             {
                 Err(error) if error.is_temporary() => return None,
-                // Older coordinators lack the route, so treat the error as an answer without URLs.
+                // Without URLs, the bytes come through the coordinator.
                 answer => answer.unwrap_or_default(),
             };
 

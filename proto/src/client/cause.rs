@@ -1,9 +1,6 @@
 //! Why a running coordinator does not serve a call.
 //!
-//! The status `unavailable` carries the cause as a code in its metadata. Coordinators before
-//! version 0.2.0 send no code, and their clients read none: both rely on the beginning of the
-//! message. So [`NO_LEADER`] and [`TOO_MANY_CONNECTIONS`] must not change while those versions are
-//! supported.
+//! The status `unavailable` carries the cause as a code in its metadata.
 
 use tonic::Status;
 use tonic::metadata::MetadataValue;
@@ -35,27 +32,16 @@ impl Cause {
     }
 
     pub(super) fn of(status: &Status) -> Option<Cause> {
-        let code = status.metadata().get(KEY);
-        let matches_status = |cause: &Cause| match code {
-            Some(code) => code == cause.code(),
-            None => status.message().starts_with(cause.legacy_message()),
-        };
+        let code = status.metadata().get(KEY)?;
         [Cause::NoLeader, Cause::TooManyConnections]
             .into_iter()
-            .find(matches_status)
+            .find(|cause| code == cause.code())
     }
 
     fn code(self) -> &'static str {
         match self {
             Cause::NoLeader => "no-leader",
             Cause::TooManyConnections => "too-many-connections",
-        }
-    }
-
-    fn legacy_message(self) -> &'static str {
-        match self {
-            Cause::NoLeader => NO_LEADER,
-            Cause::TooManyConnections => TOO_MANY_CONNECTIONS,
         }
     }
 }
@@ -71,17 +57,5 @@ mod tests {
             let received = Status::from_header_map(response.headers());
             assert_eq!(received.as_ref().and_then(Cause::of), Some(cause));
         }
-    }
-
-    #[test]
-    fn earlier_coordinators_send_only_a_message() {
-        let cause = |message: &str| Cause::of(&Status::unavailable(message));
-        assert_eq!(
-            cause("the coordinators have no leader"),
-            Some(Cause::NoLeader)
-        );
-        let message = "the coordinator has too many connections (4): raise limits.connections_max";
-        assert_eq!(cause(message), Some(Cause::TooManyConnections));
-        assert_eq!(cause("the coordinator is stopping"), None);
     }
 }

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use bonfire_domain::Digest;
 use bonfire_domain::leader::lease::{LeaseReply, LeaseRequest};
 use bonfire_domain::messages::order::WorkerStatus;
+use bonfire_domain::model::version::{self, VERSION};
 use bonfire_domain::model::worker::WorkerInfo;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::{
     AuthorizedChannel, CALL_TIMEOUT, Cause, ClientError, Receiver, ReportReceiver, ReportSender,
@@ -50,7 +51,7 @@ pub struct Hello {
     pub node: u64,
     /// Changes when the fleet is restored from a backup.
     pub restore: u32,
-    /// A random number of the leader; 0 for earlier versions.
+    /// A random number of the leader.
     pub instance: u64,
     /// The Unix account of the token.
     pub account: Option<String>,
@@ -110,6 +111,10 @@ impl Fleet {
             .ok()
     }
 
+    /// Greets the coordinator.
+    ///
+    /// # Errors
+    /// [`ClientError::InvalidRequest`] if this build cannot work with the coordinator's version.
     pub async fn hello(&self) -> Result<Hello, ClientError> {
         let reply = self
             .call_with_retries(|| async move {
@@ -118,6 +123,8 @@ impl Fleet {
                     .await
             })
             .await?;
+        version::check_connection("installation", VERSION, &reply.version)
+            .map_err(ClientError::InvalidRequest)?;
         Ok(Hello {
             version: reply.version,
             node: reply.node,
@@ -153,26 +160,17 @@ impl Fleet {
         Ok(self.call_with_retries(send).await?.name)
     }
 
-    /// Edits a sweep, and resumes the sweep or forks a trial in the same call. `None` if the
-    /// coordinator does not know this call; nothing has changed then.
-    pub async fn change(&self, change: Change) -> Result<Option<Changed>, ClientError> {
+    /// Edits a sweep, and resumes the sweep or forks a trial in the same call.
+    pub async fn change(&self, change: Change) -> Result<Changed, ClientError> {
         let is_repeatable = matches!(change.action, Action::Fork(_));
         let request = pb::ChangeRequest::from(change);
-        let send = || async {
-            match self.control().change(with_timeout(request.clone())).await {
-                // Coordinators before version 0.3.0 do not know this call. To a named token, they
-                // may answer `PermissionDenied` instead of `Unimplemented`.
-                Err(e) if matches!(e.code(), Code::Unimplemented | Code::PermissionDenied) => {
-                    Ok(Response::new(None))
-                }
-                reply => Ok(reply?.map(|reply| Some(Changed::from(reply)))),
-            }
-        };
-        if is_repeatable {
-            self.call_with_retries(send).await
+        let send = || async { self.control().change(with_timeout(request.clone())).await };
+        let reply = if is_repeatable {
+            self.call_with_retries(send).await?
         } else {
-            self.call(send()).await
-        }
+            self.call(send()).await?
+        };
+        Ok(reply.into())
     }
 
     /// Asks for a trial of an external sweep. Returns an `AskDocument`.
@@ -295,9 +293,6 @@ impl Fleet {
     }
 
     /// Takes, renews or ends a lease on preparing data.
-    ///
-    /// # Errors
-    /// [`ClientError::InvalidRequest`] from coordinators before version 0.3.0.
     pub async fn lease(&self, request: LeaseRequest) -> Result<LeaseReply, ClientError> {
         let request = pb::LeaseRequest::from(request);
         let send = || async { self.worker().lease(with_timeout(request.clone())).await };

@@ -1,7 +1,6 @@
 //! A client for the control stream of a worker.
 
 use bonfire_domain::messages::order::WorkerStatus;
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::worker::WorkerInfo;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -66,11 +65,7 @@ pub(super) async fn open(
     status: WorkerStatus,
 ) -> Result<(SessionSender, SessionReceiver), ClientError> {
     let (outgoing, messages) = mpsc::channel(OUTGOING_MAX);
-    let hello = FromWorker::Hello {
-        info,
-        capabilities: Capabilities::ALL,
-        status,
-    };
+    let hello = FromWorker::Hello { info, status };
     // Cannot fail, because the channel is empty.
     let _ = outgoing.try_send(hello.into());
 

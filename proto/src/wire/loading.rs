@@ -10,8 +10,7 @@ use super::{WireError, attempt_id, check_max, digest, digest_bytes, text};
 use crate::pb;
 use crate::pb::lease_request::Action;
 
-/// Splits the loading attempts into two lists: those that prepare rows, and the rest. Coordinators
-/// before version 0.3.0 ignore `activity`, and show every attempt of the first list as preparing.
+/// Splits the loading attempts into two lists: those that prepare rows, and the rest.
 pub(super) fn separate(attempts: Vec<Loading>) -> (Vec<pb::Loading>, Vec<pb::Loading>) {
     let message = |loading: Loading| pb::Loading {
         attempt: Some(loading.id.into()),
@@ -23,7 +22,7 @@ pub(super) fn separate(attempts: Vec<Loading>) -> (Vec<pb::Loading>, Vec<pb::Loa
     attempts.into_iter().map(message).partition(is_preparing)
 }
 
-/// The inverse of [`separate`]. Skips activities that only newer workers know.
+/// The inverse of [`separate`]. Skips activities that it does not know.
 pub(super) fn join(
     preparing: Vec<pb::Loading>,
     others: Vec<pb::Loading>,

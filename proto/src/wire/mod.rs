@@ -1,7 +1,6 @@
 //! Converts messages to domain types and back. Every received message is validated.
 
 mod ask;
-mod capabilities;
 mod change;
 mod checkpoint;
 mod control;

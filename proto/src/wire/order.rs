@@ -194,7 +194,6 @@ impl From<Peer> for pb::meet::Peer {
         pb::meet::Peer {
             number: peer.number.into(),
             address: peer.address,
-            abilities: Some(peer.capabilities.into()),
         }
     }
 }
@@ -205,7 +204,6 @@ impl TryFrom<pb::meet::Peer> for Peer {
         Ok(Peer {
             number: to_u16("meet.peers.number", m.number)?,
             address: text("meet.peers.address", m.address, NAME_BYTES_MAX)?,
-            capabilities: m.abilities.unwrap_or_default().try_into()?,
         })
     }
 }

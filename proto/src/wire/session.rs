@@ -2,12 +2,11 @@
 
 use bonfire_domain::messages::order::{Order, WorkerEvent, WorkerStatus};
 use bonfire_domain::messages::stacks::StacksReply;
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::worker::WorkerInfo;
 
 use super::{
-    DETAIL_BYTES_MAX, EVENTS_MAX, NAME_BYTES_MAX, WireError, attempt_id, capabilities, check_max,
-    order, required, text,
+    DETAIL_BYTES_MAX, EVENTS_MAX, NAME_BYTES_MAX, WireError, attempt_id, check_max, order,
+    required, text,
 };
 use crate::pb;
 
@@ -20,7 +19,6 @@ pub enum FromWorker {
     /// Must be the first message.
     Hello {
         info: WorkerInfo,
-        capabilities: Capabilities,
         status: WorkerStatus,
     },
     Heartbeat(WorkerStatus),
@@ -61,14 +59,9 @@ impl From<FromWorker> for pb::FromWorker {
         use pb::from_worker::Message;
         pb::FromWorker {
             message: Some(match message {
-                FromWorker::Hello {
-                    info,
-                    capabilities,
-                    status,
-                } => Message::Hello(pb::Hello {
+                FromWorker::Hello { info, status } => Message::Hello(pb::Hello {
                     info: Some(info.into()),
                     status: Some(status.into()),
-                    abilities: Some(capabilities.into()),
                 }),
                 FromWorker::Heartbeat(status) => Message::Heartbeat(status.into()),
                 FromWorker::Events(events) => Message::Events(pb::Events {
@@ -89,7 +82,6 @@ impl TryFrom<pb::FromWorker> for FromWorker {
             Message::Hello(m) => {
                 let info: WorkerInfo = required("hello.info", m.info)?.try_into()?;
                 FromWorker::Hello {
-                    capabilities: capabilities::of_worker(m.abilities, &info.version)?,
                     info,
                     status: required("hello.status", m.status)?.try_into()?,
                 }
@@ -288,7 +280,6 @@ mod tests {
 
         check_round_trip(FromWorker::Hello {
             info,
-            capabilities: Capabilities::ALL,
             status: status.clone(),
         });
         check_round_trip(FromWorker::Heartbeat(status));

@@ -21,7 +21,6 @@ Message = dict[str, Any]
 # That of the command, in the root Cargo.toml. A test compares the two.
 _VERSION = "0.7.0"
 # Exit codes.
-_INVALID = 2
 NOT_FOUND = 3
 UNREACHABLE = 4
 _PR_SET_PDEATHSIG = 1
@@ -150,12 +149,6 @@ class Call:
         if self.error:
             return render(self.error)
         code = self.process.returncode
-        # Newer versions report even wrong arguments as JSON.
-        if code == _INVALID and not self._has_answered:
-            return (
-                f"{self._binary} is older than this module, which needs version 0.3.0 or newer; "
-                "install the wheel of bonfire-train, which has both, or put a newer bonfire first on PATH"
-            )
         return self._crash or f"bonfire ended with code {code}"
 
     def _follow(self, show: Callable[[Message], None]) -> None:

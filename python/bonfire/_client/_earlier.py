@@ -114,9 +114,6 @@ class Earlier:
                 found.append(record)
         return found
 
-    def has_unrecorded(self) -> bool:
-        return not all(map(Record.of, self.rows))
-
     def resume(self, arguments: list[str]) -> Document | None:
         """The sweep of a spec at its end; None if a new one is needed."""
         call = self.run.call(["--resume", *arguments])

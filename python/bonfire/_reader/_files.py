@@ -193,7 +193,7 @@ class Streamed(Files):
 
     def read_ahead(self, pieces: Iterable[tuple[int, int]]) -> None:
         ranges = array("Q", (number for piece in pieces for number in piece * 2))
-        # Workers of earlier releases do not know this request.
+        # Only a hint: the read itself reports an error.
         with suppress(OSError):
             self._ask("ahead", ranges.tobytes(), http.client.HTTPResponse.read)
 

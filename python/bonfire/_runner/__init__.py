@@ -1,5 +1,5 @@
 """Runs the function of `bonfire.tune` in a trial.
 
 These files are sent with the function, and stored with its sweep. So they meet the module `bonfire` of
-older and newer workers, and may only use what `bonfire/__init__.py` exports for them.
+later releases, and may only use what `bonfire/__init__.py` exports for them.
 """

@@ -36,11 +36,8 @@ def metrics_of(result: Any, names: list[str]) -> dict[str, Any]:
 
 
 def warn(topic: str, text: str) -> None:
-    """Adds it to the warnings of the sweep. Earlier workers only have the log."""
-    if hasattr(bonfire, "_warn"):
-        bonfire._warn(topic, text)
-    else:
-        print(f"warning: {text}", flush=True)
+    """Adds it to the warnings of the sweep."""
+    bonfire._warn(topic, text)
 
 
 class Returned:

@@ -176,8 +176,6 @@ class _Request:
         (temporary / ".bonfireignore").write_text(_SPEC)
         self.options: list[str] = []
         self.may_resume = True
-        self.unpacked: Spec | None = None
-        """The spec before it has the function, for `_as_released`."""
 
     def send(
         self,
@@ -191,7 +189,6 @@ class _Request:
             _merge(content, {"resources.labels": {"python3": _function.PYTHON}})
             _check_workers(connection, progress, has_pool=pool is not None)
         content = _frames.with_files(content, self.temporary)
-        self.unpacked = json.loads(to_json(content))
         packed = _function.pack(
             self.folder,
             self.function,
@@ -276,7 +273,7 @@ class _Request:
                 earlier.explain(name)
 
         run.on_submitted = on_submitted
-        arguments = self._write(record.add_to(self.spec), self.folder)
+        arguments = self._write(record.add_to(self.spec))
         return run.result(run.call(arguments))
 
     def _continue(self, earlier: Earlier) -> Document | None:
@@ -285,12 +282,12 @@ class _Request:
             run, run.connection.read("sweep", "show", name)
         )
         for record in earlier.records():
-            arguments = self._write(record.add_to(self.spec), self.folder)
+            arguments = self._write(record.add_to(self.spec))
             if document := earlier.resume(arguments):
                 if run.name is None:
                     self._warn_of_stored(run, document)
                 return document
-        return self._as_released(earlier) if earlier.has_unrecorded() else None
+        return None
 
     def _warn_of_stored(self, run: Run, sweep: Document) -> None:
         """Says why the values in this sweep may not be those of the present call."""
@@ -304,32 +301,10 @@ class _Request:
         for doubt in doubts:
             run.progress.warn(f"warning: {doubt}; resume=False starts a new sweep")
 
-    def _as_released(self, earlier: Earlier) -> Document | None:
-        """Continues the sweep that a module before version 0.3.0 has started for this call."""
-        from . import _released
-
-        folder, spec = self.temporary / "released", self.unpacked
-        call = (self.function, self.space, self.metrics, self.files)
-        if spec is None or not _released.complete(spec, folder, *call):
-            return None
-        _link_local_paths(spec, folder)
-
-        def warn(name: str) -> None:
-            earlier.run.progress.warn(
-                f"warning: {name} is from an earlier version, whose trials do not see the script's options "
-                "or changed settings of your modules; resume=False starts a new sweep"
-            )
-
-        earlier.run.on_resumed = warn
-        document = earlier.resume(self._write(spec, folder))
-        if document and earlier.run.name is None:
-            warn(document["sweep"])
-        return document
-
-    def _write(self, spec: Spec, folder: Path) -> list[str]:
+    def _write(self, spec: Spec) -> list[str]:
         """Returns the arguments of `bonfire run`."""
-        (folder / _SPEC).write_text(to_json(spec), "utf-8")
-        return [*self.options, str(folder / _SPEC)]
+        (self.folder / _SPEC).write_text(to_json(spec), "utf-8")
+        return [*self.options, str(self.folder / _SPEC)]
 
 
 def _content(settings: Spec, others: Mapping[str, Any], space: Space) -> Spec:

@@ -15,7 +15,7 @@ use super::{assert_clean, assert_one};
 #[rustfmt::skip]
 const ORDERS: &[(&str, &str)] = &[
     ("cli/src/", "args output connect dataset+fleet sweep trial+mlflow model serve deployment apply lib main"),
-    ("crates/domain/src/", "model messages session+placement cluster leader view admission lib"),
+    ("crates/domain/src/", "model messages session+placement cluster stored+leader view admission lib"),
     ("crates/serving/src/", "model server manifests lib"),
     ("coordinator/src/", "config observe+access replication app tracking blobs controllers api server peers backups lib tests"),
     ("crates/engine/src/", "error+numbers device kernels metrics networks+optimise train trees+pretrained+custom builtin predict+export+speed lib"),

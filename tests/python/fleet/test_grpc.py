@@ -161,3 +161,29 @@ result = {name: list(pool.FindServiceByName(name).methods_by_name) for name in d
     services = client.evaluate(code, token=tmp_path / "token")
     assert {"Submit", "Watch"} <= set(services["bonfire.v1.Control"])
     assert "Check" in services["grpc.health.v1.Health"]
+
+
+def test_only_this_release_submits_and_only_the_previous_one_connects_too(client):
+    code = """
+major, minor, _ = control.Hello(pb.HelloRequest()).version.split(".")
+name = control.Submit(pb.SubmitRequest(spec_json=sys.argv[1])).name
+stored = control.Get(pb.GetRequest(path=f"/v1/sweeps/{name}/spec")).json.decode()
+
+def submit(version):
+    control.Submit(pb.SubmitRequest(spec_json=stored, origin=pb.Origin(version=version)))
+
+def greet(version):
+    hello = pb.Hello(info=pb.WorkerInfo(worker=1, name="w", version=version), status=pb.WorkerStatus(leaving=True))
+    next(bonfire_pb2_grpc.WorkerStub(channel).Session(iter([pb.FromWorker(hello=hello)])))
+
+def remedy(call, age):
+    try:
+        call(f"{major}.{int(minor) + age}.9")
+    except grpc.RpcError as error:
+        return " ".join(error.details().split(": ")[1].split()[:3])
+
+result = [[remedy(call, age) for age in [-2, -1, 0, 1]] for call in [submit, greet]]"""
+    assert client.evaluate(code, SPEC) == [
+        ["upgrade the command", "upgrade the command", None, "upgrade the coordinators"],
+        ["upgrade the worker", None, None, "upgrade the coordinators"],
+    ]

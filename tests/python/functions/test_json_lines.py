@@ -5,7 +5,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -132,14 +131,3 @@ def test_a_quiet_run_shows_only_warnings(bonfire, capsys):
     bonfire.run({"kind": "sweep", "version": 1, "name": "a", "command": ["true"]}, quiet=True)
     [warning] = capsys.readouterr().err.splitlines()
     assert warning.startswith("warning: not uploaded") and "prod.env" in warning
-
-
-def test_an_older_command_is_named(bonfire, tmp_path):
-    old = tmp_path / "bonfire"
-    old.write_text("#!/bin/sh\necho \"error: invalid value 'jsonl' for '--output <FORMAT>'\" >&2; exit 2")
-    old.chmod(0o755)
-    environment = {"PYTHONPATH": str(MODULE), "PATH": str(tmp_path)}
-    for call in ("run({})", "load()", f"tune(abs_of, dict(x=[1]), **{GRID})"):
-        script = f"import bonfire\ndef abs_of(x): return abs(x)\nbonfire.{call}"
-        done = subprocess.run([sys.executable, "-c", script], env=environment, capture_output=True, text=True)
-        assert f"RuntimeError: {old} is older than this module" in done.stderr

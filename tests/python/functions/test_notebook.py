@@ -17,6 +17,7 @@ import pandas
 import pytest
 
 from support import python_module
+from support.fleet import fleet
 from support.paths import ROOT
 from support.python_module import GRID, command, script, values
 from support.waiting import wait_until
@@ -146,7 +147,9 @@ except KeyboardInterrupt:
     paused = bonfire.load()
     assert paused.state == "paused"
     (tmp_path / "gate").touch()
-    script(text)
+    with fleet(Path("bonfire-data").absolute()) as running:
+        running.run("sweep", "resume", "last")
+        running.run("sweep", "watch", "last")
     assert (bonfire.load().name, values(bonfire.load())) == (paused.name, [4, 5, 6])
 
 

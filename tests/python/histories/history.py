@@ -213,8 +213,8 @@ class History(RealFleet):
             self.known.deployments[name] = model
 
     def retrain(self, number: int) -> None:
-        """A fault comes between the start and the end. Earlier versions may lose the result then."""
-        if self.binary != BONFIRE or not (sweep := self.completed(number)):
+        """A fault comes between the start and the end."""
+        if not (sweep := self.completed(number)):
             return
         name = self.name("retrained")
         self.run("model", "register", f"{sweep}/0", name, "--alias", "live")
@@ -300,9 +300,7 @@ class History(RealFleet):
         return keys[number % len(keys)]
 
     def freeze(self, number: int) -> None:
-        """Stops a process for a moment, or for longer than any timeout. Earlier versions restart trials then."""
-        if self.binary != BONFIRE:
-            return
+        """Stops a process for a moment, or for longer than any timeout."""
         key, seconds = self.process(number), [2, 7, 18][number // 5 % 3]
         is_lost = key == "worker" and seconds > 2
         with self.cause() if is_lost else nullcontext(), self.frozen(key):
@@ -315,7 +313,7 @@ class History(RealFleet):
 
     def lose_store(self, number: int) -> None:
         """The store fails or is silent, for all or only for the leader. What needs it waits, and the rest goes on."""
-        if not self.store_port or self.binary != BONFIRE:
+        if not self.store_port:
             return
         leader = self.leader()
         if len(self.ports) > 1 and number % 3 == 0:
@@ -334,9 +332,13 @@ class History(RealFleet):
         for result in waiting:
             result.result()
 
-    def upgrade(self, number: int) -> None:
+    def upgrade(self, _: int) -> None:
+        """The coordinators together, and then the worker."""
         self.binary = BONFIRE
-        self.restart(number)
+        for port in self.ports:
+            self.end(port, is_kill=False)
+        self.start_all()
+        self.replace("worker", is_kill=False)
 
     def restart(self, _: int) -> None:
         """One process after the other, and the leader as the last of the coordinators."""
@@ -345,9 +347,7 @@ class History(RealFleet):
             self.replace(key, is_kill=False)
 
     def back_up(self, number: int) -> None:
-        """While a program logs. Earlier versions kept nothing in a store for their backups."""
-        if self.store_port and self.binary != BONFIRE:
-            return
+        """While a program logs."""
         self.log(number)
         run, stop, file = list(self.known.runs)[-1], threading.Event(), self.name("backup")
 
@@ -375,7 +375,7 @@ class History(RealFleet):
         another program gets. With a store, the fleet continues in its prefix or in a new one."""
         if not self.backup:
             return
-        survives = number % 3 > 0 and self.binary == BONFIRE
+        survives = number % 3 > 0
         if survives:
             self.run_program(number)
             newest = list(self.known.programs)[-1]
@@ -420,7 +420,7 @@ class History(RealFleet):
         self.leader()
 
     def start_copy(self, number: int) -> None:
-        if not self.copy or self.binary != BONFIRE:
+        if not self.copy:
             return
         self.log(number)
         port = free_ports(1)[0]

@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Any
 
 from support.fleet import Fleet
-from support.paths import BONFIRE
 from support.ports import free_ports
 from support.seaweed import BUCKET, WITHOUT_CREDENTIALS, client, with_credentials
 from support.stores import Proxy
@@ -164,11 +163,6 @@ class RealFleet(Fleet):
     def end(self, key: int | str, is_kill: bool) -> None:
         process = self.processes[key]
         process.kill() if is_kill else process.terminate()
-        if Path(str(process.args[0])) != Path(BONFIRE):
-            # A released leader may never end after it has handed over. The changelog says to kill it then.
-            with suppress(subprocess.TimeoutExpired):
-                process.wait(10)
-            process.kill()
         process.wait(120)
         del self.processes[key]
 

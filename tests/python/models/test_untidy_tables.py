@@ -172,24 +172,17 @@ def test_the_advice_of_init_follows_trends_and_seasons_as_lightgbm_does(case, se
 
 
 @pytest.mark.parametrize(
-    ("form", "days", "note", "before", "after"),
-    [
-        ("%Y%m%d", 200, "read as plain numbers", [], ["weekday", "day"]),
-        ("%Y-%m-%d", 365, "the month is no feature", ["weekday", "day"], ["weekday", "day", "month", "month_day"]),
-    ],
+    ("form", "days", "parts"),
+    [("%Y%m%d", 200, ["weekday", "day"]), ("%Y-%m-%d", 365, ["weekday", "day", "month", "month_day"])],
 )
-def test_an_unchanged_spec_keeps_its_inputs_and_gets_a_note(case, form, days, note, before, after):
+def test_digits_are_dates_and_a_calendar_year_has_months_by_default(case, form, days, parts):
     days = pd.date_range("2023-01-01", periods=days)
     rows = pd.DataFrame({"day": days.strftime(form), "label": np.random.default_rng(0).random(len(days))})
     case.spec["data"] = {"dataset": case.write("rows", rows), "label": "label", "split": {"by": "none"}}
-    command, flags = case.run_command(train__evaluate="never"), []
-    for parts in (before, after):
-        notes = case.attempt(*command, *flags).stderr
-        assert (note in notes) == (not flags), notes
-        case.text("checkpoint", "export", "last", f"{len(flags)}.safetensors")
-        (encoding,) = json.loads((case.folder / f"{len(flags)}.json").read_text())["preprocessing"]
-        assert [one["part"] for one in encoding.get("parts", [])] == parts
-        flags = advice(notes)
+    case.text(*case.run_command(train__evaluate="never"))
+    case.text("checkpoint", "export", "last", "model.safetensors")
+    (encoding,) = json.loads((case.folder / "model.json").read_text())["preprocessing"]
+    assert [one["part"] for one in encoding["parts"]] == parts
 
 
 def test_a_trend_that_the_split_hides_gets_a_note(case):
@@ -232,7 +225,7 @@ def test_each_row_of_a_split_by_time_needs_a_date(case):
     days = [0, *pd.date_range("2024-01-01", periods=200).strftime("%Y%m%d").astype(int)]
     rows = case.write("rows", pd.DataFrame({"day": days, "x": 1.0, "label": np.arange(201.0)}))
     case.spec["data"] = {"dataset": rows, "label": "label", "split": {"by": "time", "column": "day"}}
-    done = case.attempt(*case.run_command(data__dates_version=2))
+    done = case.attempt(*case.run_command())
     assert done.returncode == 2 and "but 0 is none" in done.stderr, done.stderr
 
 
@@ -280,7 +273,7 @@ def test_codes_that_look_like_dates_get_a_note(case):
     codes = [20100100 + 100 * group + number for group in range(3) for number in range(20)] * 5
     train(case, pd.DataFrame({"code": codes, "label": np.array(codes) % 7}), train__epochs=1)
     (case.folder / "codes.yaml").write_text(json.dumps(case.spec))
-    validate = ["validate", "codes.yaml", "--set=data.dates_version=2"]
+    validate = ["validate", "codes.yaml"]
     note = re.search(r"such as 20100100 count as missing.* set (\S+): (.*)", case.attempt(*validate).stderr)
     advised = case.attempt(*validate, f"--set={note[1]}={note[2]}")
     assert advised.returncode == 0 and "count as missing" not in advised.stderr
@@ -313,6 +306,7 @@ def test_the_error_names_an_impossible_date(case, row):
         ["predict", trial, file, "predicted.csv"],
         case.run_command(data__dataset=file, data__split={"by": "time", "column": "day"}),
         case.run_command(data__dataset=file, data__dates=["day"]),
+        case.run_command(data__dataset=file),
     ]:
         done = case.attempt(*command)
         assert done.returncode and f"line {row + 2}" in done.stderr and '"30/02/2023" is not a date' in done.stderr

@@ -28,7 +28,7 @@ def node(tmp_path_factory):
 @pytest.fixture(scope="module")
 def cluster(node):
     """The first two steps of the guide, with pods that fit on a small machine."""
-    _, build, start, _ = blocks(GUIDE)
+    _, build, start, *_ = blocks(GUIDE)
     dockerfile = replaced(
         blocks(GUIDE, "dockerfile")[0], ("RUN pip install --no-cache-dir torch numpy", node.provide_pytorch())
     )

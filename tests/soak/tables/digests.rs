@@ -21,7 +21,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     for text in &arguments[2..] {
         let spec = bonfire_spec::spec::check(text.as_bytes(), &[]);
         let spec = spec.map_err(|problems| format!("{problems:?}"))?;
-        let spec = bonfire_spec::validate::complete(&spec, &dataset.columns, dataset.rows);
+        let mut spec = bonfire_spec::validate::complete(&spec, &dataset.columns, dataset.rows);
+        // The inputs that a stored sweep of any release may ask for again.
+        spec.train.rows_version = None;
+        spec.data
+            .iter_mut()
+            .for_each(|data| data.dates_version = None);
         let preparation = Preparation::of(&spec, dataset.version).ok_or("the spec has no data")?;
         let blob = |digest: &Digest| out.join(digest.hex());
         let began = Instant::now();

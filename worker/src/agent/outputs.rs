@@ -33,7 +33,6 @@ use std::time::{Duration, Instant};
 use bonfire_domain::Digest;
 use bonfire_domain::model::outputs::{Delivery, Writer, WriterStatus};
 use bonfire_launch::secrets::secrets_of;
-use bonfire_proto::client::ClientError;
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot, watch};
 use tokio_util::task::TaskTracker;
 
@@ -242,12 +241,7 @@ impl OutputStorage {
 
         let mut report = OutputReport::default();
         if let Err(error) = result {
-            let reason = match error {
-                FetchError::Call(ClientError::NotFound(_)) => {
-                    "the worker stores it when the coordinator is upgraded".to_owned()
-                }
-                error => format!("the worker tries again after this error: {error}"),
-            };
+            let reason = format!("the worker tries again after this error: {error}");
             let refused: Vec<_> = task
                 .undecided()
                 .await

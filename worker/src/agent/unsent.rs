@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::Digest;
+use bonfire_domain::model::version::VERSION;
 use bonfire_domain::model::worker::WorkerInfo;
 use bonfire_domain::session::UnsentEvents;
 use bonfire_proto::Token;
@@ -18,7 +19,8 @@ use serde::{Deserialize, Serialize};
 use super::link::reports::Reports;
 use super::supervisor::UnsentAttempt;
 
-/// The version of the file format. Increase it when a type in [`Unsent`] changes.
+/// The version of the file format. After an upgrade, the file is that of the previous release. So a
+/// change to a type in [`Unsent`] needs a new number, and a reader for the old one.
 const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -51,10 +53,13 @@ impl UnsentFile {
     /// Reads the file. `None` if it is missing or unusable; an unusable file logs a warning.
     pub fn read(&self) -> Option<Unsent> {
         let bytes = fs::read(&self.path).ok()?;
-        let unsent = bytes
+        let mut unsent: Option<Unsent> = bytes
             .strip_prefix(self.header.0.as_slice())
             .and_then(|body| postcard::from_bytes(body).ok());
-        if unsent.is_none() {
+        if let Some(unsent) = &mut unsent {
+            // This process sends the results, and a coordinator might refuse the writer's version.
+            VERSION.clone_into(&mut unsent.info.version);
+        } else {
             tracing::warn!(
                 "an earlier worker in this folder has left results, but it had another token, path or version; \
                  its trials continue from their last stored checkpoints, and the files of its programs are kept"

@@ -40,6 +40,10 @@ pub(super) async fn choose(
             // The requests for a model of an earlier version need not have the time.
             data.dates.get_or_insert_default();
         }
+        if !is_program && all.columns.iter().any(|column| column.has_digit_dates()) {
+            // Unless the deployment has version 2, its models take these for plain numbers.
+            data.dates_version.get_or_insert(1);
+        }
         if let Some(name) = retrain.valid.as_ref().and_then(|one| one.split('@').next()) {
             let newest = documents::version_manifest(&client.fleet, name, None).await?;
             data.valid = Some(format!("{name}@{}", newest.version.hex()));
@@ -54,10 +58,7 @@ pub(super) async fn choose(
         .iter()
         .flat_map(|data| data.drop.clone())
         .collect();
-    let small_categories = spec.train.small_categories;
     let mut spec = complete(&spec, &all.columns, all.rows);
-    // That was chosen with the deployment, for the workers of the fleet.
-    spec.train.small_categories = small_categories;
 
     if let Some(data) = spec.data.as_mut().filter(|_| !is_program) {
         keep_columns_of(served, data, &given_up, &newest, &all)?;

@@ -142,14 +142,6 @@ fn find_attempt(view: &View<'_>, trial: TrialId) -> Result<(AttemptId, WorkerId)
             trial.state.name()
         ));
     };
-    if !view
-        .leader
-        .is_some_and(|leader| leader.can_attach(slot.worker))
-    {
-        return Err(format!(
-            "the worker of {name} is away, or must be upgraded first"
-        ));
-    }
     Ok((*id, slot.worker))
 }
 

@@ -18,6 +18,7 @@ use bonfire_domain::messages::restore_mark::RestoreMark;
 use bonfire_domain::model::allocation::JOB_LABEL;
 use bonfire_domain::model::metric::{REPORT_POINTS_MAX, ReportBatch};
 use bonfire_domain::model::observation::Progress;
+use bonfire_domain::model::version::{VERSION, check_connection};
 use bonfire_domain::{AttemptId, Digest, WallMs, WorkerId, leader};
 use bonfire_proto::pb;
 use bonfire_proto::pb::worker_server::Worker;
@@ -83,14 +84,13 @@ impl Worker for WorkerService {
             .map_err(|_| Status::deadline_exceeded("the worker did not send hello in time"))??;
         let first = FromWorker::try_from(first.ok_or_else(|| WireError::missing("hello"))?)?;
 
-        let FromWorker::Hello {
-            info,
-            capabilities,
-            mut status,
-        } = first
-        else {
+        let FromWorker::Hello { info, mut status } = first else {
             return Err(WireError::new("message", "the first message must be hello").into());
         };
+
+        if let Err(refusal) = check_connection("worker", &info.version, VERSION) {
+            return Err(Status::invalid_argument(refusal));
+        }
 
         if let Some(job) = caller().as_deref().and_then(job_of)
             && info.labels.get(JOB_LABEL).is_none_or(|label| label != job)
@@ -123,7 +123,7 @@ impl Worker for WorkerService {
 
         // The welcome is always the first message on the stream, because the queue is still empty.
         let _ = orders.try_send(ToWorker::Welcome(Welcome {
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: VERSION.to_owned(),
             report_points_max: REPORT_POINTS_MAX as u32,
             report_bytes_max: REPORT_BYTES_MAX as u64,
             coordinators: self
@@ -143,7 +143,6 @@ impl Worker for WorkerService {
             .app
             .send(Input::Connected {
                 info,
-                capabilities,
                 status,
                 stream,
             })
@@ -408,7 +407,7 @@ async fn receive_reports(
             Ok(batch) => batch,
             Err(error) => break error.into(),
         };
-        // Older workers do not send their time.
+        // The time is optional.
         if sent_at != WallMs(0) {
             batch.correct_times(sent_at, context.clock.wall());
         }

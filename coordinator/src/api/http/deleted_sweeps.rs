@@ -6,7 +6,6 @@ use std::sync::Arc;
 use axum::response::{IntoResponse, Response};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::messages::command::Command;
-use bonfire_domain::model::capability::FRESH_MANIFESTS;
 use bonfire_domain::spec::{self, Spec};
 use bonfire_domain::{Cluster, Digest};
 use bonfire_store::{LocalBlobs, SegmentReader, StoreError, segment};
@@ -21,22 +20,6 @@ use crate::replication::replicator::BlobStore;
 
 /// Maximum number of sets of prepared rows that one command deletes.
 const KEYS_MAX: usize = 1_000;
-
-/// The name of a connected worker that is too old to notice the deletion of prepared rows.
-///
-/// Such a worker would train the next sweep on its cached copy, and not store the rows again. The
-/// fleet would then lack the preprocessing that the models of that sweep need.
-pub(super) async fn older_worker(context: &Context) -> Result<Option<String>, DocumentError> {
-    let name = context.app.read(|view| {
-        let leader = view.leader?;
-        view.cluster.workers().find_map(|worker| {
-            let contact = leader.contact(worker.id())?;
-            let is_older = contact.connected && !contact.capabilities?.has(FRESH_MANIFESTS);
-            is_older.then(|| worker.info.name.clone())
-        })
-    });
-    Ok(name.await?)
-}
 
 /// Deletes the prepared rows that no sweep or registered model needs. Returns their size.
 pub(super) async fn free_prepared(context: &Context, dry_run: bool) -> Result<u64, Response> {

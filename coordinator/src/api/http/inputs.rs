@@ -1,7 +1,7 @@
 //! The routes for the inputs of steps: for the workers that need the inputs, and for clients that
 //! compare them.
 
-use axum::extract::{RawQuery, State};
+use axum::extract::State;
 use axum::routing::post;
 use axum::{Json, Router};
 use bonfire_domain::TrialId;
@@ -19,16 +19,13 @@ pub(super) fn routes() -> Router<Context> {
         .route("/v1/steps/content", post(content))
 }
 
-/// Returns the input folder of a trial. The inner error says which files an input lacks. Workers
-/// after version 0.5.0 add `?modes`.
+/// Returns the input folder of a trial. The inner error says which files an input lacks.
 async fn folder(
     State(context): State<Context>,
-    RawQuery(query): RawQuery,
     Json(trial): Json<TrialId>,
 ) -> Result<Json<Result<InputFolder, String>>, CommandError> {
     let id = context.restore_mark.trial(trial).sweep;
-    let knows_modes = query.as_deref() == Some("modes");
-    inputs::folder(&context, id, knows_modes).await.map(Json)
+    inputs::folder(&context, id).await.map(Json)
 }
 
 /// Returns the values for a trial's placeholders, such as `inputs.winner.lr`.

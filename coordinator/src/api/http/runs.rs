@@ -202,13 +202,7 @@ async fn remove_garbage(
         context.runs.delete_unused_files(age).await;
     }
 
-    let older_worker = deleted_sweeps::older_worker(&context)
-        .await
-        .map_err(document_error)?;
-    let prepared_bytes = match older_worker {
-        Some(_) => 0,
-        None => deleted_sweeps::free_prepared(&context, query.dry_run).await?,
-    };
+    let prepared_bytes = deleted_sweeps::free_prepared(&context, query.dry_run).await?;
     let report_bytes = deleted_sweeps::free_reports(&context, query.dry_run)
         .await
         .map_err(document_error)?;
@@ -240,6 +234,5 @@ async fn remove_garbage(
         backups,
         prepared_bytes,
         report_bytes,
-        older_worker,
     }))
 }

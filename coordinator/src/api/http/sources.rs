@@ -99,8 +99,7 @@ fn only_adds_join(new: &Value, old: &Value) -> bool {
     runs::is_view(old) && new_rest == old_rest && keeps_joins
 }
 
-/// This data has its own route, and is not a field of the source. An older coordinator returns any
-/// field that a user has stored in a source, so such a field could be forged.
+/// This data is not a field of the source, because users write those.
 async fn consent(
     State(context): State<Context>,
     Path(dataset): Path<String>,

@@ -125,10 +125,8 @@ async fn sign_piece(
     let signed = store.sign_upload(copy, query.index, checksum).await;
     Ok(match signed.map_err(|f| fault_response(&store, &f))? {
         ChunkUpload::NotNeeded => StatusCode::NO_CONTENT.into_response(),
-        // Older clients do not know `DIRECT_HEADER`, so they do not fall back to uploading through
-        // the coordinator. They wait, and show the text.
         ChunkUpload::Unsigned => {
-            let text = "the coordinator cannot sign addresses of the store (its log says why), and this version of bonfire needs them: upgrade it";
+            let text = "the coordinator cannot sign addresses of the store (its log says why): upload through the coordinator";
             let refusal = response(StatusCode::SERVICE_UNAVAILABLE, 0, text);
             ([(DIRECT_HEADER, "false")], refusal).into_response()
         }

@@ -43,7 +43,7 @@ export const problem = (text) => text && h("p", { class: "problem", role: "alert
 const TONES = {
   busy: ["running"],
   good: ["completed", "finished", "ready", "stable", "promoted", "serving"],
-  warn: ["paused", "draining", "closed", "checking", "occupied", "avoided", "away", "waiting", "shifting", "full", "busy", "awaits-owner"],
+  warn: ["paused", "draining", "closed", "outdated", "checking", "occupied", "avoided", "away", "waiting", "shifting", "full", "busy", "awaits-owner"],
   bad: [
     "failed", "lost", "unreachable", "quarantined", "unhealthy", "no-driver", "no-engine", "disk-full", "diverged", "changed", "rolled back",
     "stranded", "blocked", "webhook-failing", "unstored-outputs",

@@ -61,7 +61,7 @@ impl AttemptLogger {
                 }
                 _ => {}
             },
-            Command::ResumeAttempt { members, .. } | Command::ReinstateAttempt { members, .. } => {
+            Command::ResumeAttempt { members, .. } => {
                 self.returning.extend(members.iter().map(|(id, _)| *id));
             }
             _ => {}

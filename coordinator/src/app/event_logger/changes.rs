@@ -29,9 +29,7 @@ impl RequestedChange {
                 ..
             } => (*sweep, "deleted".to_owned()),
             // The description of an edit quotes the spec, which may have secrets in `env`.
-            Command::EditSweep { sweep, .. } | Command::ContinueSweep { sweep, .. } => {
-                (*sweep, "edited".to_owned())
-            }
+            Command::EditSweep { sweep, .. } => (*sweep, "edited".to_owned()),
             _ => {
                 let (sweep, what, _) = audit_entry_of(command)?;
                 (sweep?, what)
@@ -39,10 +37,8 @@ impl RequestedChange {
         };
         let trial = match command {
             Command::ControlTrial { trial, .. }
-            | Command::TrainLonger { trial, .. }
             | Command::DeleteCheckpoint { trial, .. }
-            | Command::Fork { parent: trial, .. }
-            | Command::ForkWithStages { parent: trial, .. } => Some(trial.number),
+            | Command::Fork { parent: trial, .. } => Some(trial.number),
             _ => None,
         };
 

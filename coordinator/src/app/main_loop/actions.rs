@@ -2,7 +2,7 @@
 
 use bonfire_consensus::Input as HostInput;
 use bonfire_domain::leader::Action;
-use bonfire_domain::messages::command;
+use bonfire_domain::stored;
 use bonfire_proto::ToWorker;
 
 use super::{CLIENT_TAG, MainLoop};
@@ -18,7 +18,7 @@ impl MainLoop {
                     debug_assert_eq!(tag & CLIENT_TAG, 0, "the leader uses tags without this bit");
                     self.raft_inputs.push(HostInput::Propose {
                         tag,
-                        data: command::encode(&commands),
+                        data: stored::encode_entry(&commands),
                     });
                 }
                 Action::Order { worker, order } => {

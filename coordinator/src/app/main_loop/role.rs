@@ -6,7 +6,8 @@
 
 use bonfire_consensus::{Input as HostInput, Role};
 use bonfire_domain::leader::{Leader, Time};
-use bonfire_domain::messages::command::{self, Command};
+use bonfire_domain::messages::command::Command;
+use bonfire_domain::stored;
 use bonfire_domain::{Cluster, WallMs};
 
 use super::{CLIENT_TAG, EventLogger, MainLoop};
@@ -116,7 +117,7 @@ impl MainLoop {
         self.is_clock_shift_proposed = true;
         self.raft_inputs.push(HostInput::Propose {
             tag: CLOCK_TAG,
-            data: command::encode(&[Command::ShiftTimes { by_ms }]),
+            data: stored::encode_entry(&[Command::ShiftTimes { by_ms }]),
         });
     }
 

@@ -257,11 +257,9 @@ impl Lease {
                 Err(_) => current,
             };
 
-            // Earlier versions ignore stamps, but refuse a marker without a log position. So
-            // removing the position locks out copies of the data directory that run such a version.
-            // A group keeps the position, because an earlier version may still lead during an
-            // upgrade.
-            if marker.stamp.is_some() && !self.parts.has_others {
+            // A copy of the data directory may be opened with version 0.1.0, which ignores stamps,
+            // but refuses a marker without a log position.
+            if marker.stamp.is_some() {
                 marker.position = None;
             }
 

@@ -20,7 +20,7 @@ use super::client::{Client, PROBE};
 use super::lease::LEASE_TIMEOUT;
 use super::objects::{Area, Object};
 use crate::config::CoordinatorConfig;
-use crate::config::data_dir::{DataDir, has_log, io_error, require_store_support, write_private};
+use crate::config::data_dir::{DataDir, has_log, io_error, write_private};
 use crate::config::error::StartError;
 use crate::config::store::{FaultKind, StoreFault};
 use crate::replication::group::{has_others, is_joined};
@@ -68,7 +68,6 @@ impl Record {
     pub(super) fn write(&self, data: &Path) -> Result<(), StartError> {
         let path = data.join(STORE_FILE);
         let text = serde_json::to_vec_pretty(self).map_err(|e| io_error(&path, e.into()))?;
-        require_store_support(data)?;
         write_private(&path, &text)?;
         Ok(bonfire_store::blobs::sync_dir(data)?)
     }
@@ -82,8 +81,7 @@ pub(super) type Position = (u64, u64);
 pub(super) struct Marker {
     pub(super) fleet: String,
     pub(super) owner: u64,
-    /// Only used to detect an outdated data directory if there is no stamp. Earlier versions know
-    /// no stamps, and refuse a marker without a position.
+    /// Only used to detect an outdated data directory if there is no stamp.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) position: Option<Position>,
     /// The stamp that the leader stored last. `None` after a restore, and if an earlier version

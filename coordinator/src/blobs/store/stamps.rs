@@ -9,9 +9,7 @@ use serde_json::{Map, Value, json};
 
 use crate::tracking::runs::Runs;
 
-/// The stamps are stored as the row of a feature view whose name no user can choose. Earlier
-/// versions understand writes to feature views. So a coordinator that is upgraded later than the
-/// leader has the stamps, too.
+/// The stamps are stored as the row of a feature view whose name no user can choose.
 const VIEW: &str = "/store";
 const FIELD: &str = "stamps";
 /// Older stamps are remembered because, in a store without conditional writes, a delayed write may

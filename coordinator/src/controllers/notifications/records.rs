@@ -43,11 +43,9 @@ pub(super) struct Records {
 }
 
 impl Records {
-    /// `None` if this coordinator must not write records now.
+    /// `None` unless this coordinator leads.
     pub(super) fn read(view: &View<'_>) -> Option<Records> {
-        if view.leader?.has_older_coordinator() {
-            return None;
-        }
+        view.leader?;
 
         let mut expected = BTreeSet::new();
         for sweep in view.cluster.sweeps() {

@@ -18,11 +18,12 @@ fn cluster() -> Cluster {
         .unwrap_or_else(|p| panic!("{p:?}"))
         .canonical();
     let mut cluster = Cluster::new();
-    let create = Command::CreateSweep {
+    let create = Command::SubmitSweep {
         request: 1,
         name: "a".into(),
         spec,
         dataset: None,
+        origin: Default::default(),
         at: WallMs(1),
     };
     cluster.apply(LogIndex(1), create);

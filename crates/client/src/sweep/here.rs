@@ -3,12 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bonfire_domain::model::settings::SEEN_BY_CLIENT;
 use bonfire_domain::spec::Here;
-use bonfire_domain::view::FleetDocument;
 
 use super::spec_file::SpecFile;
-use crate::{Client, Error, documents};
+use crate::documents;
 
 pub(super) fn shell_variables() -> BTreeMap<String, String> {
     std::env::vars_os()
@@ -36,19 +34,10 @@ pub(super) fn take_shell(here: &mut Here, token: &str) {
 }
 
 /// Adds what lets a worker check that it has the same folder, and this shell's limit of open files.
-/// Older coordinators get neither.
-pub(super) async fn take_files_and_limit(
-    client: &Client,
-    here: &mut Here,
-    command: &[String],
-) -> Result<(), Error> {
-    let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
-    if fleet.settings.iter().any(|known| known == SEEN_BY_CLIENT) {
-        here.submitted = Some(documents::now());
-        here.files = super::named_files::find(here.folder.as_ref(), command);
-        here.open_files = bonfire_store::open_files::limit_at_start();
-    }
-    Ok(())
+pub(super) fn take_files_and_limit(here: &mut Here, command: &[String]) {
+    here.submitted = Some(documents::now());
+    here.files = super::named_files::find(here.folder.as_ref(), command);
+    here.open_files = bonfire_store::open_files::limit_at_start();
 }
 
 /// `has_own_workers`: whether this command starts the workers, which then have its environment.

@@ -1,5 +1,4 @@
-//! The sweeps of the token that a client uses. Earlier coordinators ignore `?own`, and answer with
-//! those of everybody.
+//! The sweeps of the token that a client uses.
 
 use bonfire_domain::view::SweepRow;
 use bonfire_domain::view::selector::depends_on_user;

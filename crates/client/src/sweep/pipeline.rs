@@ -262,7 +262,6 @@ pub async fn submit(client: &Client, body: &ResumeBody) -> Result<Vec<String>, E
     } else if body.steps.is_empty() {
         Ok(Vec::new())
     } else {
-        // The coordinators of version 0.5.0 have only this route.
         client.api().post("/v1/steps", &body.steps).await
     }
 }
@@ -270,15 +269,11 @@ pub async fn submit(client: &Client, body: &ResumeBody) -> Result<Vec<String>, E
 /// The earlier sweeps of these steps.
 ///
 /// # Errors
-/// The fleet does not answer, or is too old.
+/// The fleet does not answer.
 pub async fn runs(client: &Client, files: &[SpecFile]) -> Result<StepRuns, Error> {
     let query = StepRunsQuery {
         file: files.first().and_then(|file| file.spec.step.file),
         steps: files.iter().map(|file| file.spec.name.clone()).collect(),
     };
-    let runs = client.api().post("/v1/steps/runs", &query).await;
-    runs.map_err(|failure: Error| match failure.kind {
-        ErrorKind::Unreachable => failure,
-        _ => failure.hint("if the coordinator is an older version of bonfire, upgrade it: --resume of a pipeline needs its record of the steps"),
-    })
+    client.api().post("/v1/steps/runs", &query).await
 }

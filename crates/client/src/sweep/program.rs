@@ -7,16 +7,14 @@ use std::path::{Path, PathBuf};
 use bonfire_domain::admission::paths::script_of;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::secrets::{token, written_secrets};
-use bonfire_domain::model::settings::PROJECT_FOLDER;
 use bonfire_domain::spec::{Problem, Program};
-use bonfire_domain::view::FleetDocument;
 use bonfire_store::credentials::{Filter, left_out_note};
 
 use crate::dataset::import::interrupted;
 use crate::sweep::files::{Files, IGNORE_FILE, is_environment, product_of, root_of};
 use crate::sweep::spec_file::SpecFile;
 use crate::sweep::{build, left_out};
-use crate::{Client, Error, documents};
+use crate::{Client, Error};
 
 /// Maximum number of warnings about files that are left out.
 const WARNINGS_MAX: usize = 5;
@@ -277,7 +275,7 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
 
     if let Some(here) = &mut program.here {
         super::here::take_shell(here, client.fleet.token().expose());
-        super::here::take_files_and_limit(client, here, &program.command).await?;
+        super::here::take_files_and_limit(here, &program.command);
     }
 
     if let Some(written) = &mut program.build {
@@ -304,13 +302,7 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
 
         let title = "uploading the files of the command";
         program.archive = Some(send(client, &path, title).await?);
-        let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
-        let is_known = fleet.settings.iter().any(|known| known == PROJECT_FOLDER);
-        program.project_folder = files
-            .root()
-            .to_str()
-            .filter(|_| is_known)
-            .map(str::to_owned);
+        program.project_folder = files.root().to_str().map(str::to_owned);
     }
 
     if let Some(image) = image_to_upload(file) {

@@ -1,8 +1,7 @@
 //! Submits a spec: imports and uploads its rows, then creates the sweep.
 //!
 //! The spec is admitted here with the same function as in the coordinator, and is sent completed.
-//! So its problems have positions in the file, and a coordinator of an earlier version, which
-//! completes nothing, trains the same.
+//! So its problems have positions in the file.
 
 use std::path::Path;
 
@@ -11,9 +10,7 @@ use bonfire_domain::admission::{
     Admitted, KnownData, Notices, Stage, Workers, admit, warnings_from_spec_alone,
 };
 use bonfire_domain::dataset::{Column, DatasetManifest, parse_version};
-use bonfire_domain::model::capability;
 use bonfire_domain::model::origin::Origin;
-use bonfire_domain::model::settings;
 use bonfire_domain::placement::smallest_gpu;
 use bonfire_domain::spec::{ColumnKind, Problem, Spec};
 use bonfire_domain::validate::Rows;
@@ -70,25 +67,8 @@ pub async fn prepare(
             })?;
     }
 
-    fit_gpus(client, &mut spec).await?;
-    if let Some(program) = spec
-        .program
-        .as_mut()
-        .filter(|program| program.dots_exponents)
-    {
-        let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
-        program.dots_exponents = fleet
-            .settings
-            .iter()
-            .any(|known| known == settings::DOTS_EXPONENTS);
-    }
-
-    check_settings(&client.fleet, &spec).await?;
-    let uploaded = program::upload(client, file).await?.zip(spec.program);
-    spec.program = uploaded.map(|(mut uploaded, fitted)| {
-        uploaded.dots_exponents = fitted.dots_exponents;
-        uploaded
-    });
+    warn_of_mixed_gpus(client, &spec).await?;
+    spec.program = program::upload(client, file).await?;
     let origin = origin::of(&file.path);
 
     let (mut name, mut manifest) = match &file.source {
@@ -147,8 +127,7 @@ pub async fn prepare(
 
     let data = KnownData::of(&manifest, valid_manifest.as_ref());
     let workers = workers(client, &spec, own_class).await?;
-    let mut admitted = admit_file(file, &spec, Some(data), &workers)?;
-    fit_chosen_settings(&client.fleet, &spec, &mut admitted).await?;
+    let admitted = admit_file(file, &spec, Some(data), &workers)?;
 
     // If the rows are damaged, the trials say so, with the remedy.
     let found = findings::of_dataset(client, &spec, &manifest, valid_manifest.as_ref()).await;
@@ -235,72 +214,14 @@ pub fn admit_file(
     Ok(admitted)
 }
 
-/// Refuses a spec of which the coordinator would ignore a part.
-///
-/// # Errors
-/// The first setting that the coordinator does not know.
-pub async fn check_settings(fleet: &Fleet, spec: &Spec) -> Result<(), Error> {
-    if !settings::needs_check(spec) {
-        return Ok(());
+/// Warns if the fleet can only give a trial GPUs of several models.
+async fn warn_of_mixed_gpus(client: &Client, spec: &Spec) -> Result<(), Error> {
+    if bonfire_domain::placement::has_several_gpus(spec) {
+        let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
+        let warning = bonfire_domain::admission::fit::mixed_gpu_models_warning(spec, &fleet);
+        client.reporter.notices(warning.as_slice());
     }
-    let fleet: FleetDocument = documents::get(fleet, documents::FLEET).await?;
-    settings::check(spec, "the coordinator", &fleet.settings).map_err(Error::invalid)
-}
-
-/// Says where the fleet gives trials other GPUs than a user would expect: of several models, or a
-/// larger part of one.
-async fn fit_gpus(client: &Client, spec: &mut Spec) -> Result<(), Error> {
-    if !spec.resources.gpu_in_percent && !bonfire_domain::placement::has_several_gpus(spec) {
-        return Ok(());
-    }
-    let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
-    let mut notes: Vec<_> = bonfire_domain::admission::fit::mixed_gpu_models_warning(spec, &fleet)
-        .into_iter()
-        .collect();
-    let is_known = fleet.settings.iter().any(|s| s == settings::GPU_IN_PERCENT);
-    if spec.resources.gpu_in_percent && !is_known {
-        spec.resources.gpu_in_percent = false;
-        let note = "the coordinator is an older version of bonfire, so resources.gpu is rounded up to a multiple of 0.25: upgrade it";
-        notes.push(note.to_owned());
-    }
-    client.reporter.notices(&notes);
     Ok(())
-}
-
-/// Takes back the settings that admission has chosen, if the fleet is too old for them.
-async fn fit_chosen_settings(
-    fleet: &Fleet,
-    written: &Spec,
-    admitted: &mut Admitted,
-) -> Result<(), Error> {
-    let spec = &mut admitted.spec;
-    if !spec.has_sharded_rows() && !spec.splits_small_categories() {
-        return Ok(());
-    }
-    let fleet: FleetDocument = documents::get(fleet, documents::FLEET).await?;
-    let lacks = |name: &str| !fleet.settings.iter().any(|known| known == name);
-    if spec.has_sharded_rows() && lacks(settings::ROWS_VERSION) {
-        spec.train.rows_version = None;
-        let note = "the coordinator is an older version of bonfire, so each worker downloads all rows, and a large table that is \
-                    sorted by class trains badly: upgrade it";
-        admitted.notices.notes.push(note.to_owned());
-    }
-    let is_older = |lacks: &[String]| lacks.iter().any(|one| one == capability::SMALL_CATEGORIES);
-    let older = match fleet.workers.iter().find(|worker| is_older(&worker.lacks)) {
-        _ if lacks(settings::SMALL_CATEGORIES) => Some("the coordinator".to_owned()),
-        worker => worker.map(|worker| format!("worker {}", worker.worker)),
-    };
-    // If the user has written it, the trials wait for workers that are new enough.
-    let is_chosen = spec.splits_small_categories() && written.train.small_categories.is_none();
-    if let Some(older) = older.filter(|_| is_chosen) {
-        spec.train.small_categories = None;
-        admitted.notices.notes.push(format!(
-            "{older} is an older version of bonfire, so trees learn little about the small categories of a column that has more \
-             than 16: upgrade it"
-        ));
-    }
-    // Only the completed spec shows whether a written `train.small_categories` has an effect.
-    settings::check(spec, "the coordinator", &fleet.settings).map_err(Error::invalid)
 }
 
 /// The workers of the fleet.

@@ -10,7 +10,6 @@ use bonfire_domain::validate::feature_columns;
 
 /// Fewer days never have all twelve months, unless they begin in the middle of one.
 const ELEVEN_MONTHS_DAYS: f64 = 334.0;
-const YEAR_DAYS: f64 = 365.0;
 /// A column that is empty in more than one of this many rows is not taken for the time of the rows.
 const EMPTY_ONE_IN: u64 = 10;
 
@@ -44,7 +43,6 @@ impl Times<'_> {
             self.random_split(&features, has_trend),
             time.and_then(|time| self.lost_trend(time, has_trend)),
             time.and_then(|time| self.trend_in_months(time, has_trend)),
-            used.clone().find_map(|column| self.plain_numbers(column)),
             self.columns.iter().find_map(|one| self.non_dates(one)),
             used.find_map(|column| self.lost_month(column)),
         ];
@@ -177,24 +175,6 @@ impl Times<'_> {
         ))
     }
 
-    /// A note if dates such as 20240131 are not read as dates, unless `data.dates` leaves them out.
-    fn plain_numbers(&self, column: &Column) -> Option<String> {
-        let name = &column.name;
-        let is_wanted = self
-            .written
-            .dates
-            .as_ref()
-            .is_none_or(|dates| dates.contains(name));
-        if !is_wanted || self.completed.has_dates_version_2() || !column.has_digit_dates() {
-            return None;
-        }
-        let mut numbers = column.known_numbers().into_iter();
-        let example = numbers.find(|x| days_of_digits(*x).is_some())?;
-        Some(format!(
-            "column {name:?} has values such as {example}, which are read as plain numbers. To learn from the weekday and month of such dates, set data.dates_version: 2"
-        ))
-    }
-
     /// A note if numbers are read as dates such as 20240131, although some are none. They may be
     /// placeholders, or all may be codes.
     fn non_dates(&self, column: &Column) -> Option<String> {
@@ -236,22 +216,9 @@ impl Times<'_> {
         if !data.date_columns().contains(name) || month(last) - month(first) < 11 {
             return None;
         }
-        let needed = if data.has_dates_version_2() {
-            ELEVEN_MONTHS_DAYS
-        } else {
-            YEAR_DAYS
-        };
         let is_split = data.split.by == SplitBy::Time && data.split.column.as_ref() == Some(name);
-        if last - first < YEAR_DAYS && !data.has_dates_version_2() {
-            Some(format!(
-                "column {name:?} has dates in twelve months, but they are less than 365 days apart, so the month is no feature. To make it one, set data.dates_version: 2"
-            ))
-        } else if is_split && (last - first) * data.split.train < needed {
-            Some(format!(
-                "the training rows of the split by {name:?} span less than a year, so the month is no feature during the search. It is one after bonfire trial refit best"
-            ))
-        } else {
-            None
-        }
+        (is_split && (last - first) * data.split.train < ELEVEN_MONTHS_DAYS).then(|| format!(
+            "the training rows of the split by {name:?} span less than a year, so the month is no feature during the search. It is one after bonfire trial refit best"
+        ))
     }
 }

@@ -5,6 +5,7 @@
 //! `note`) and `new.part` (a file that is being written). The caller must hold a lock on the
 //! directory.
 
+mod convert;
 mod note;
 mod open;
 
@@ -20,6 +21,8 @@ use super::files::{Files, OpenFile};
 use super::{LogError, LogStore, segment};
 use crate::encode::{self, SectionRef};
 use crate::event::{Batch, SnapshotFile};
+
+pub use convert::{Converter, StagedLog};
 
 /// Reserved size of a segment in bytes. Larger batches get their own segment.
 const SEGMENT_BYTES: u64 = 16 << 20;

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 /// The files in a directory, by name.
@@ -65,7 +65,13 @@ impl Files for Directory {
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn OpenFile>> {
-        Ok(Box::new(File::create(self.path(name))?))
+        let file = File::create(self.path(name))?;
+        // If root runs a command, the owner of the directory must still be able to write the log.
+        // Other users may not change the owner, and do not need to.
+        if let Ok(dir) = fs::metadata(&self.0) {
+            let _ = fchown(&file, Some(dir.uid()), Some(dir.gid()));
+        }
+        Ok(Box::new(file))
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn OpenFile>> {

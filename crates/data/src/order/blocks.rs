@@ -1,31 +1,12 @@
-//! The order of small data, and of all data in version 1 of the rows.
+//! The order of data that has too few chunks for lanes.
 //!
 //! Blocks of 4,096 rows are permuted and grouped into windows of `window_blocks` blocks; then the
 //! rows inside each window are permuted. Reading a window touches only its blocks, and any step can
 //! be computed without the steps before it.
 
 use bonfire_spec::dataset::BLOCK_ROWS;
-use bonfire_spec::spec::Shuffle;
 
 use crate::permute::{Permutation, key};
-
-/// If the prepared training rows have fewer bytes than this, `auto` shuffles all of them at once.
-const AUTO_BYTES: u64 = 1 << 30;
-/// Number of blocks in a window of `auto` for larger data.
-const AUTO_BLOCKS: u64 = 64;
-
-/// Number of blocks in a shuffle window, from 1 to `blocks`.
-///
-/// `train_bytes` and `blocks` are those of the prepared training rows, so the result is the same on
-/// every machine.
-pub(super) fn window_blocks(shuffle: Shuffle, train_bytes: u64, blocks: u64) -> u64 {
-    let window = match shuffle {
-        Shuffle::Auto if train_bytes < AUTO_BYTES => blocks,
-        Shuffle::Auto => AUTO_BLOCKS,
-        Shuffle::Blocks(n) => n.into(),
-    };
-    window.min(blocks).max(1)
-}
 
 /// The order of all epochs.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -38,7 +19,7 @@ pub(super) struct BlockOrder {
 
 impl BlockOrder {
     /// - `rows`: the number of training rows.
-    /// - `window_blocks`: see [`window_blocks`].
+    /// - `window_blocks`: the number of blocks that are shuffled together, if there are so many.
     pub fn new(rows: u64, window_blocks: u64, seed: u64) -> BlockOrder {
         let blocks = rows.div_ceil(BLOCK_ROWS);
         BlockOrder {
@@ -203,22 +184,4 @@ mod tests {
         assert_eq!(rows, EXPECTED_ROWS);
     }
     const EXPECTED_ROWS: [u64; 6] = [1124, 217, 1391, 897, 1032, 254];
-
-    #[test]
-    fn windows_follow_the_spec() {
-        for (shuffle, bytes, blocks, expected) in [
-            (Shuffle::Auto, 1 << 20, 100, 100),
-            (Shuffle::Auto, 1 << 30, 100, 64),
-            (Shuffle::Auto, 1 << 30, 10, 10),
-            (Shuffle::Blocks(8), 5, 100, 8),
-            (Shuffle::Blocks(0), 5, 100, 1),
-            (Shuffle::Auto, 0, 0, 1),
-        ] {
-            assert_eq!(
-                window_blocks(shuffle, bytes, blocks),
-                expected,
-                "{shuffle:?} {bytes} {blocks}"
-            );
-        }
-    }
 }

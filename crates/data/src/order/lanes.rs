@@ -10,8 +10,6 @@
 //! A virtual shard is a range of a batch, and so of the lanes: exactly if their number is a power
 //! of two up to [`LANES`]. Otherwise neighbours share a lane. The order does not depend on that
 //! number, which may therefore change within an epoch.
-//!
-//! The results of stored sweeps depend on all of this, so none of it may change.
 
 #[cfg(test)]
 mod tests;

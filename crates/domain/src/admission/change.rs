@@ -172,7 +172,11 @@ fn plan_step(
             {
                 plan.specs.push((stored.clone(), raised));
             }
-            Some(sweep_command(id, action, at))
+            Some(Command::ControlSweep {
+                sweep: id,
+                action,
+                at,
+            })
         }
         ChangeStep::Trial { number, action } => {
             let trial = sweep.id_of(*number);
@@ -183,10 +187,7 @@ fn plan_step(
                 new.train.epochs = epochs;
             }
             plan.specs.extend(specs);
-            Some(match action {
-                TrialAction::TrainTo { epochs } => Command::TrainLonger { trial, epochs, at },
-                action => Command::ControlTrial { trial, action, at },
-            })
+            Some(Command::ControlTrial { trial, action, at })
         }
         ChangeStep::Fork {
             request,
@@ -222,7 +223,7 @@ fn plan_step(
                 })?;
                 plan.specs.extend(trial_specs(&inherited, &parameters));
             }
-            Some(Command::ForkWithStages {
+            Some(Command::Fork {
                 request: *request,
                 parent,
                 step,
@@ -234,13 +235,4 @@ fn plan_step(
     };
 
     Ok(plan)
-}
-
-fn sweep_command(sweep: SweepId, action: SweepAction, at: WallMs) -> Command {
-    match action {
-        SweepAction::Extend { limits } if limits.trains_longer() => {
-            Command::LengthenSweep { sweep, limits, at }
-        }
-        action => Command::ControlSweep { sweep, action, at },
-    }
 }

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::attempt::event_order::Postponed;
-use super::snapshot::named_fields::WorkerFields;
 use super::{Cluster, Outcome};
 use crate::id::{AttemptId, Slot, SlotId, TrialId, WallMs, WorkerId};
 use crate::messages::command::Admission;
@@ -29,6 +28,7 @@ const SUSPECT_TRIALS: usize = 3;
 const SUSPECT_WINDOW_MS: u64 = 600_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct WorkerState {
     pub info: WorkerInfo,
     /// Whether the worker accepts new attempts.
@@ -42,15 +42,12 @@ pub struct WorkerState {
     /// Trials whose executors crashed on this worker, newest last.
     pub crashes: Vec<(TrialId, WallMs)>,
     /// Events before `next_event` that are not applied yet.
-    #[serde(skip)]
     pub postponed: Postponed,
     /// The full list of slots for each member whose slots are not adjacent. `slots` lists a member
     /// only under the member's first slot.
-    #[serde(skip)]
     pub scattered: BTreeMap<AttemptId, Vec<Slot>>,
-    /// New fields go here. Snapshots store them by name, in a separate section.
-    #[serde(skip)]
-    pub(crate) named: WorkerFields,
+    /// The members that are only uploading, each with the slot that the member had.
+    pub(crate) uploading: Vec<(Slot, AttemptId)>,
 }
 
 impl WorkerState {
@@ -65,7 +62,7 @@ impl WorkerState {
 
     /// The attempts on the worker: running, queued to run next, or only uploading.
     pub fn attempts(&self) -> impl Iterator<Item = (Slot, AttemptId)> + '_ {
-        self.named.uploading.iter().copied().chain(self.holders())
+        self.uploading.iter().copied().chain(self.holders())
     }
 
     /// The attempts that occupy slots: running, or queued to run next.
@@ -78,13 +75,10 @@ impl WorkerState {
 
 /// The workers and their slots.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Fleet {
     pub(super) workers: BTreeMap<WorkerId, WorkerState>,
-    /// Snapshots store this field in a separate section.
-    #[serde(skip)]
     pub(super) gpu_use: super::fleet::gpu_use::GpuUse,
-    /// Snapshots store this field in a separate section.
-    #[serde(skip)]
     pub(super) cordons: Vec<Cordon>,
 }
 
@@ -118,7 +112,7 @@ impl Fleet {
                         next_event: first_unacknowledged,
                         postponed: Postponed::new(),
                         scattered: BTreeMap::new(),
-                        named: WorkerFields::default(),
+                        uploading: Vec::new(),
                     },
                 );
             }
@@ -146,7 +140,6 @@ impl Fleet {
         state.scattered.remove(&id);
 
         if let Some((slot, _)) = state
-            .named
             .uploading
             .extract_if(.., |(_, other)| *other == id)
             .next()
@@ -171,7 +164,7 @@ impl Fleet {
             .iter_mut()
             .find(|(_, queue)| queue.contains(&id))?;
         queue.retain(|other| *other != id);
-        state.named.uploading.push((*slot, id));
+        state.uploading.push((*slot, id));
         Some(Effect::WorkerChanged { worker })
     }
 
@@ -215,9 +208,7 @@ impl Cluster {
         // A worker that ran as a batch job never comes back, so its cordons are removed.
         if state.info.labels.contains_key(JOB_LABEL) {
             self.fleet.cordons.retain(|cordon| cordon.worker != worker);
-            self.named
-                .cordoned_gpus
-                .retain(|gpus| gpus.worker != worker);
+            self.cordoned_gpus.retain(|gpus| gpus.worker != worker);
         }
 
         let mut effects = self.lose_members(worker, members, cause, at);

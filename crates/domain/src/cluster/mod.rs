@@ -1,6 +1,6 @@
-//! The replicated state. Every node applies the same commands and gets the same state, even if the
-//! nodes run different versions of this program. So strings that are stored in the state, such as
-//! the reason of a trial, must not be reworded.
+//! The replicated state. Every node applies the same commands and gets the same state. A later
+//! version must get that state from the same log, too. So strings that are stored in the state,
+//! such as the reason of a trial, must not be reworded.
 //!
 //! `apply` reads no clock and does no I/O. A command that is outdated or not allowed returns
 //! [`Effect::Refused`] and never panics. Effects tell the leader what to do after a command;
@@ -10,11 +10,13 @@ mod attempt;
 mod fleet;
 pub mod invariants;
 mod pipeline;
+mod restore;
 mod search;
-mod snapshot;
 mod storage;
 mod sweep;
 mod trial;
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +36,6 @@ pub use pipeline::succession::HoldEnd;
 pub(crate) use search::events::trial_events;
 pub use search::imported_trials::{EarlierSweep, SOURCE_TRIALS_MAX};
 pub use search::population::Move;
-pub use snapshot::SnapshotError;
 pub use storage::artifacts::{
     ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX, Artifact, check_artifact_name,
 };
@@ -61,24 +62,32 @@ pub use trial::repeat;
 pub use trial::{ATTEMPTS_KEPT, AttemptRecord, Observation, StopRequest, Trial, TrialState};
 
 use crate::id::{AttemptId, LogIndex, SweepId, TrialId, WorkerId};
-use crate::messages::command::Command;
+use crate::messages::command::{Command, SweepAction, TrialAction};
 use crate::messages::effect::{Effect, Refusal};
+use crate::model::alert::{LostWorker, SentAlertId};
 use crate::model::fault::LostCause;
+use crate::model::hold::CordonedGpus;
 use crate::model::origin::Origin;
 use sweep::collection::Sweeps;
 
-/// The state of the whole fleet. Snapshots store the fields of this struct, and of the structs
-/// inside it, in the order of their declaration.
+/// The state of the whole fleet. [`crate::stored`] says how to add a field.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Cluster {
     /// Index of the log entry that is being applied, or was applied last.
     applied: LogIndex,
     sweeps: Sweeps,
     fleet: Fleet,
     library: Library,
-    /// New fields go here. Snapshots store them by name, in a separate section.
-    #[serde(skip)]
-    named: snapshot::named_fields::ClusterFields,
+    gpu_days: fleet::gpu_days::GpuDays,
+    held_steps: BTreeMap<SweepId, pipeline::succession::Hold>,
+    /// See [`Command::CheckInputs`].
+    checks_inputs: bool,
+    /// Oldest first.
+    lost_workers: Vec<LostWorker>,
+    /// The documents of the alerts, as JSON.
+    sent_alerts: BTreeMap<SentAlertId, String>,
+    cordoned_gpus: Vec<CordonedGpus>,
 }
 
 /// What a command changed, or why it was refused.
@@ -125,8 +134,7 @@ impl Cluster {
                 self.record_alert(id, alert);
                 Ok(vec![])
             }
-            Command::Lose { worker, at } => self.lose(worker, LostCause::WorkerGone, at),
-            Command::EndJob { worker, at } => self.lose(worker, LostCause::JobEnded, at),
+            Command::Lose { worker, cause, at } => self.lose(worker, cause, at),
             Command::LoseMembers {
                 worker,
                 members,
@@ -152,17 +160,16 @@ impl Cluster {
                 self.record_progress(jobs);
                 Ok(vec![])
             }
-            Command::SubmitSteps { steps, at } => self.submit_steps(steps, at),
             Command::CheckInputs => {
-                self.named.checks_inputs = true;
+                self.checks_inputs = true;
                 Ok(vec![])
             }
             Command::WarnOfInputs { sweep, warnings } => self.warn_of_inputs(sweep, warnings),
-            Command::SubmitPipeline {
+            Command::SubmitSteps {
                 steps,
                 cancelled,
                 at,
-            } => self.submit_pipeline(steps, &cancelled, at),
+            } => self.submit_steps(steps, &cancelled, at),
             Command::ControlStep { sweep, action, at } => self.control_step(sweep, action, at),
             Command::SetStepRows {
                 sweep,
@@ -187,19 +194,14 @@ impl Cluster {
             Command::Evict { id, eviction, at } => {
                 Ok(self.record_eviction(id, &eviction, at).unwrap_or_default())
             }
-            Command::ResumeAttempt { members, at } => self.resume_attempt(&members, at),
-            Command::ReinstateAttempt {
+            Command::ResumeAttempt {
                 members,
                 values,
                 at,
-            } => self.reinstate_attempt(&members, &values, at),
-            Command::CreateSweep {
-                request,
-                name,
-                spec,
-                dataset,
-                at,
-            } => self.create_sweep(request, name, &spec, dataset, at),
+            } => match values {
+                Some(values) => self.reinstate_attempt(&members, values, at),
+                None => self.resume_attempt(&members, at),
+            },
             Command::SubmitSweep {
                 request,
                 name,
@@ -207,10 +209,7 @@ impl Cluster {
                 dataset,
                 origin,
                 at,
-            } => {
-                let outcome = self.create_sweep(request, name, &spec, dataset, at);
-                self.record_origin(outcome, origin)
-            }
+            } => self.create_sweep(request, name, &spec, dataset, Some(origin), at),
             Command::CreateTrials {
                 sweep,
                 first,
@@ -225,16 +224,16 @@ impl Cluster {
                 sweep,
                 before,
                 spec,
+                reopens,
                 at,
                 ..
-            } => self.edit(sweep, before, &spec, at),
-            Command::ContinueSweep {
-                sweep,
-                before,
-                spec,
-                at,
-                ..
-            } => self.continue_sweep(sweep, before, &spec, at),
+            } => {
+                if reopens {
+                    self.continue_sweep(sweep, before, &spec, at)
+                } else {
+                    self.edit(sweep, before, &spec, at)
+                }
+            }
             Command::Preempt { id, by } => self.preempt(id, by),
             Command::Confirm {
                 sweep,
@@ -256,9 +255,7 @@ impl Cluster {
                 self.fleet.gpu_use.shift(by_ms);
                 Ok(self.shift_times(by_ms))
             }
-            Command::StartAttempt { id, slot, at } => self.start_adjacent(id, &[slot], at),
-            Command::StartGroup { id, slots, at } => self.start_adjacent(id, &slots, at),
-            Command::StartScattered { id, places, at } => self.start_scattered(id, &places, at),
+            Command::StartAttempt { id, members, at } => self.start_members(id, members, at),
             Command::RecordMlflow { sweep, record } => self.record_mlflow(sweep, record),
             Command::StopClock { sweep, at } => self.stop_clock(sweep, at),
             Command::By { command, .. } => Ok(self.apply_one(index, *command)),
@@ -280,25 +277,18 @@ impl Cluster {
                 self.postpone(worker, sequence, attempt);
                 Ok(vec![])
             }
-            Command::ControlSweep { sweep, action, at } => self.control_sweep(sweep, action, at),
-            Command::ControlTrial { trial, action, at } => self.control_trial(trial, action, at),
+            Command::ControlSweep { sweep, action, at } => match action {
+                SweepAction::Extend { limits } if limits.trains_longer() => {
+                    self.lengthen_sweep(sweep, limits, at)
+                }
+                action => self.control_sweep(sweep, action, at),
+            },
+            Command::ControlTrial { trial, action, at } => match action {
+                TrialAction::TrainTo { epochs } => self.train_longer(trial, epochs, at),
+                action => self.control_trial(trial, action, at),
+            },
+            Command::WithoutStages(command) => self.apply_without_stages(*command),
             Command::Fork {
-                request,
-                parent,
-                step,
-                parameters,
-                at,
-            } => self.fork(
-                request,
-                parent.sweep,
-                parameters,
-                at,
-                |sweep, parameters| {
-                    let to_the_end = |_: &mut Sweep, _, epochs| Some(epochs);
-                    sweep.create_fork(index, (parent.number, step), parameters, to_the_end)
-                },
-            ),
-            Command::ForkWithStages {
                 request,
                 parent,
                 step,
@@ -314,8 +304,6 @@ impl Cluster {
                     sweep.create_fork_with_stages(index, (parent.number, step), parameters, epochs)
                 },
             ),
-            Command::TrainLonger { trial, epochs, at } => self.train_longer(trial, epochs, at),
-            Command::LengthenSweep { sweep, limits, at } => self.lengthen_sweep(sweep, limits, at),
             Command::Finish {
                 sweep,
                 ending,
@@ -343,10 +331,7 @@ impl Cluster {
                 Ok(vec![])
             }
             Command::Give { request, id, at } => self.assign_to_client(request, id, at),
-            Command::Tell { id, report, at } => {
-                self.record_client_report(id, report, Metrics::new(), at)
-            }
-            Command::TellMeasured {
+            Command::Tell {
                 id,
                 report,
                 metrics,
@@ -412,7 +397,7 @@ impl Cluster {
 
     /// How a sweep was submitted, if that was recorded.
     pub fn origin(&self, sweep: SweepId) -> Option<&Origin> {
-        self.library.origins.get(&sweep)
+        self.sweep(sweep)?.origin.as_ref()
     }
 
     /// Looks up a trial, even a finished trial that was packed to save memory (see

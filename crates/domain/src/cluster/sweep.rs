@@ -24,22 +24,36 @@ pub(super) mod servers;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bonfire_search::Scheduler;
 use serde::{Deserialize, Serialize};
 
+use super::attempt::fresh_start::EarlierCheckpoints;
+use super::attempt::in_place_restart::Interruption;
 use super::attempt::notes::AttemptNotes;
+use super::attempt::reinstate::Overruled;
+use super::pipeline::lineage::Lineage;
+use super::pipeline::steps::StepState;
+use super::pipeline::succession::Fingerprint;
 use super::search::imported_trials::EarlierSweep;
-use super::snapshot::named_fields::SweepFields;
 use super::storage::large_outputs::LargeOutputs;
+use super::storage::outputs::Outputs;
+use super::sweep::audit_log::AuditEntry;
 use super::sweep::diagnostics::ProgramDiagnostics;
 use super::sweep::edit_history::EditHistory;
+use super::sweep::packages::Packages;
 use super::trial::history::{History, PACKED_TRIALS, PackedTrials};
 use super::trial::metrics::TrialMetrics;
+use super::trial::observations::Observed;
+use super::trial::stages::TrainingRecords;
 use super::trial::{Trial, TrialState};
 use crate::id::{AttemptId, Digest, LogIndex, SweepId, TrialId, WallMs};
 use crate::messages::effect::Refusal;
+use crate::model::encoding::{canonical_spec, compact};
+use crate::model::mlflow::MlflowRecord;
+use crate::model::origin::Origin;
 use crate::model::reason::Reason;
 use crate::spec::Spec;
 
@@ -80,16 +94,22 @@ impl SweepState {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Sweep {
     pub id: SweepId,
     pub name: String,
     /// The ID of the request that submitted the sweep. A repeated request gets the same sweep.
     pub request: u64,
-    /// Snapshots store the spec as its canonical text.
-    #[serde(with = "super::snapshot::canonical_spec")]
+    /// The name of the token that submitted the sweep. See `owners.rs`.
+    pub(crate) owner: Option<Arc<str>>,
+    /// How the sweep was submitted. `None` if the coordinator has created the sweep by itself.
+    pub(crate) origin: Option<Origin>,
+    #[serde(with = "canonical_spec")]
     pub spec: Arc<Spec>,
+    /// The spec as it was submitted or last edited. Its digest identifies the spec.
     pub spec_text: Arc<str>,
     pub dataset: Option<Digest>,
+
     pub state: SweepState,
     pub reason: Option<String>,
     pub started: WallMs,
@@ -98,6 +118,7 @@ pub struct Sweep {
     pub running_since: Option<WallMs>,
     /// How long the sweep ran before `running_since`. `limit.time` counts only running time.
     pub ran_ms: u64,
+
     /// The next trial's number, which is also the number of trials so far.
     pub next: u32,
     /// The number of trials that the search has created: sampled trials, and forks within a
@@ -108,8 +129,13 @@ pub struct Sweep {
     /// The best reported value of the first objective, and the number of the trial that reported
     /// it. Users are shown [`Sweep::best_trial`] instead.
     pub best: Option<(f64, u32)>,
+    #[serde(with = "compact")]
     pub(crate) scheduler: Scheduler,
+    /// Trials imported from earlier sweeps.
+    pub(crate) sources: Arc<[EarlierSweep]>,
+
     /// The trials that are not packed. Clones of the state share these trials, with copy-on-write.
+    #[serde(with = "compact")]
     pub(crate) live: BTreeMap<u32, Arc<Trial>>,
     pub(crate) packed: History,
     /// Number of trials in each state, including packed ones.
@@ -126,44 +152,50 @@ pub struct Sweep {
     pub(crate) last_event: LogIndex,
     /// Number of finished trials that are not packed yet.
     pub(crate) finished_live: u32,
-    /// For each trial, the metrics that requirements or additional objectives use. Snapshots store
-    /// this field separately, after the main state.
-    #[serde(skip)]
-    pub(crate) metrics: BTreeMap<u32, TrialMetrics>,
-    /// Trials imported from earlier sweeps. Snapshots store this field separately.
-    #[serde(skip)]
-    pub(crate) sources: Arc<[EarlierSweep]>,
-    /// Trials that train speculatively, before their promotion. Snapshots store this field
-    /// separately.
-    #[serde(skip)]
+    /// Trials that train speculatively, before their promotion.
     pub(crate) speculative_trials: BTreeSet<u32>,
+
+    /// For each trial, the metrics that requirements or additional objectives use.
+    #[serde(with = "compact")]
+    pub(crate) metrics: BTreeMap<u32, TrialMetrics>,
     /// For external trials, the units and times of intermediate values. Clones of the state share
-    /// the lists. Snapshots store this field separately.
-    #[serde(skip)]
+    /// the lists.
     pub(crate) report_times: BTreeMap<u32, Arc<Vec<(u64, WallMs)>>>,
-    /// What workers have found out about the program. Snapshots store this field separately.
-    #[serde(skip)]
-    pub(crate) diagnostics: ProgramDiagnostics,
-    /// The record of edits, preemptions and repeats. Snapshots store this field separately.
-    #[serde(skip)]
-    pub(crate) edit_history: EditHistory,
-    /// Artifacts above the usual size limit, and notes on files that were not kept. Snapshots store
-    /// this field separately.
-    #[serde(skip)]
-    pub(crate) large_outputs: LargeOutputs,
-    /// Trials whose checkpoints were deleted because of `checkpoint.keep.trials`. Snapshots store
-    /// this field separately.
-    #[serde(skip)]
-    pub(crate) outranked: BTreeSet<u32>,
-    /// Snapshots store this field separately.
-    #[serde(skip)]
+    pub(crate) observed: Observed,
+    pub(crate) training: TrainingRecords,
+    #[serde(with = "compact")]
     pub(crate) attempt_notes: AttemptNotes,
-    /// The name of the token that submitted the sweep. See `owners.rs`.
-    #[serde(skip)]
-    pub(crate) owner: Option<Arc<str>>,
-    /// New fields go here.
-    #[serde(skip)]
-    pub(crate) named: SweepFields,
+    /// Keyed by trial number.
+    pub(crate) interruptions: BTreeMap<u32, Interruption>,
+    pub(crate) overruled: Overruled,
+    /// The trials in which a hand-written burn loop has continued from a checkpoint.
+    pub(crate) restarted_loops: BTreeSet<u32>,
+
+    pub(crate) outputs: Outputs,
+    /// Artifacts above the usual size limit, and notes on files that were not kept.
+    pub(crate) large_outputs: LargeOutputs,
+    /// Trials whose checkpoints were deleted because of `checkpoint.keep.trials`.
+    pub(crate) outranked: BTreeSet<u32>,
+    pub(crate) earlier_checkpoints: EarlierCheckpoints,
+
+    /// What workers have found out about the program.
+    pub(crate) diagnostics: ProgramDiagnostics,
+    pub(crate) packages: Packages,
+    /// For each retry that replaced the command: the time of the retry, the previous arguments, and
+    /// the groups of those arguments.
+    pub(crate) earlier_commands: Vec<(WallMs, Vec<String>, Vec<Range<usize>>)>,
+    /// When a retry last replaced any part of the program. The earlier files are not kept.
+    pub(crate) program_replaced: Option<WallMs>,
+
+    pub(crate) step: StepState,
+    pub(crate) lineage: Lineage,
+    pub(crate) fingerprint: Fingerprint,
+
+    /// The record of edits, preemptions and repeats.
+    pub(crate) edit_history: EditHistory,
+    /// What users have done to the sweep, oldest entry first.
+    pub(crate) audit_log: Vec<AuditEntry>,
+    pub(crate) mlflow: Option<MlflowRecord>,
 }
 
 impl Sweep {
@@ -337,8 +369,8 @@ impl Sweep {
         self.update_queues(number, next);
 
         if next == TrialState::Running {
-            self.named.interruptions.remove(&number);
-        } else if let Some(interruption) = self.named.interruptions.get_mut(&number) {
+            self.interruptions.remove(&number);
+        } else if let Some(interruption) = self.interruptions.get_mut(&number) {
             interruption.is_paused = false;
         }
 
@@ -392,7 +424,12 @@ impl Sweep {
             .map(|t| t.number)
             .take(PACKED_TRIALS)
             .collect();
-        let trials: Vec<Arc<Trial>> = numbers.iter().filter_map(|n| self.live.remove(n)).collect();
+        let mut trials: Vec<Arc<Trial>> =
+            numbers.iter().filter_map(|n| self.live.remove(n)).collect();
+        // Clock corrections matter only to a running attempt.
+        for trial in trials.iter_mut().filter(|trial| trial.shifted_ms != 0) {
+            Arc::make_mut(trial).shifted_ms = 0;
+        }
 
         self.finished_live = self.finished_live.saturating_sub(trials.len() as u32);
         self.packed

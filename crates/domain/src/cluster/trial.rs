@@ -19,6 +19,7 @@ use crate::id::{Attempt, LogIndex, SlotId, WallMs};
 use crate::model::checkpoint::Checkpoint;
 use crate::model::fault::{AttemptEnd, LostCause};
 use crate::model::reason::Reason;
+pub use crate::model::trial_values::Observation;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -133,16 +134,6 @@ impl StopRequest {
     }
 }
 
-/// The value of the first objective at one evaluation.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Observation {
-    /// The log entry that recorded the observation.
-    pub index: LogIndex,
-    pub step: u64,
-    pub epoch: u64,
-    pub value: f64,
-}
-
 /// One attempt in the history of a trial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AttemptRecord {
@@ -209,8 +200,7 @@ pub struct Trial {
     /// Why the trial is in its state, if the state needs an explanation.
     pub reason: Option<Reason>,
     /// The sum of the clock corrections (`Command::ShiftTimes`) during the latest attempt, in
-    /// milliseconds. Snapshots store this field separately, after the main state.
-    #[serde(skip)]
+    /// milliseconds.
     pub(crate) shifted_ms: i64,
     #[serde(skip)]
     pub(super) step_bound: StepBound,

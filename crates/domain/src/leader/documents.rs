@@ -59,6 +59,7 @@ impl HoldDocument {
         line += &match self.state.as_str() {
             "no-driver" => " has no working GPU driver".to_owned(),
             "no-engine" => " cannot run containers".to_owned(),
+            "outdated" => " needs an upgrade".to_owned(),
             "checking" => " is being checked".to_owned(),
             state => format!(" is {state}"),
         };

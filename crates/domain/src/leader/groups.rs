@@ -52,10 +52,9 @@ impl Leader {
             return vec![]; // a member is not ready
         };
 
-        let peer = |(worker, member): &(WorkerId, &Listening)| Peer {
+        let peer = |(_, member): &(WorkerId, &Listening)| Peer {
             number: member.id.attempt.member(),
             address: member.address.clone(),
-            capabilities: self.capabilities()(*worker),
         };
         let peers: Vec<Peer> = ready.iter().map(peer).collect();
         let knows_all = |member: &Listening| {
@@ -111,9 +110,7 @@ impl Leader {
 
         let is_needed = |slot: &SlotId| {
             let mut waiting = sweeps.iter().filter(|sweep| needs_slots(sweep));
-            waiting.any(|sweep| {
-                can_use(cluster, self.capabilities(), &sweep.spec, *slot) && can_start(sweep)
-            })
+            waiting.any(|sweep| can_use(cluster, &sweep.spec, *slot) && can_start(sweep))
         };
 
         let can_grow = |sweep: &&Sweep| {
@@ -136,6 +133,14 @@ impl Leader {
                 let Some((_, first)) = members.first() else {
                     continue;
                 };
+
+                // The members of an attempt are all of one release.
+                if cluster
+                    .worker(first.worker)
+                    .is_some_and(|worker| worker.info.needs_upgrade())
+                {
+                    continue;
+                }
 
                 let not_before = self.not_before.get(&id.trial);
                 let last_member = trial.history.last()?.attempt.member();
@@ -161,7 +166,6 @@ impl Leader {
                 let reachable = |w: &WorkerState| self.is_reachable(w.id()) && has_time(w.id());
                 let free = decide_joins(
                     cluster,
-                    self.capabilities(),
                     &sweep.spec,
                     &self.load_with_holds(cluster, sweep, load),
                     *first,
@@ -229,7 +233,7 @@ impl Leader {
                 let last = members
                     .iter()
                     .filter(|(_, slot)| !barred.contains(slot))
-                    .rfind(|(_, slot)| can_use(cluster, self.capabilities(), &sweep.spec, *slot));
+                    .rfind(|(_, slot)| can_use(cluster, &sweep.spec, *slot));
                 let Some((last, slot)) = last else {
                     continue;
                 };

@@ -2,9 +2,6 @@
 //! into a folder of its user, so it must never run twice at once, or start over on its own files.
 //! `cluster/attempt/in_place_restart.rs` uses these records to decide whether such a trial may
 //! start again.
-//!
-//! Older coordinators stop when they read these commands, so the leader proposes a command only
-//! where it can change the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,7 +8,6 @@ use crate::id::{Attempt, AttemptId, Digest, LogIndex, Now, SweepId, TrialId, Wal
 use crate::messages::command::Command;
 use crate::messages::effect::{Effect, Refusal};
 use crate::messages::order::{Order, WorkerEvent, WorkerStatus};
-use crate::model::capability::Capabilities;
 use crate::model::worker::WorkerInfo;
 
 /// The readings of two clocks. The caller reads the clocks once and passes the readings in.
@@ -28,7 +27,6 @@ pub enum Input {
     /// A worker opened its control stream.
     Connected {
         info: WorkerInfo,
-        capabilities: Capabilities,
         status: WorkerStatus,
     },
     Heartbeat {
@@ -100,9 +98,6 @@ pub enum Input {
     /// How many GPUs the trials of each user may have at a time. Users without an entry have no
     /// limit.
     GpuLimits(BTreeMap<String, u32>),
-    /// Whether another coordinator would stop at [`Command::ReinstateAttempt`]. No user asks for
-    /// that command, so the leader does without it until all coordinators are upgraded.
-    OlderCoordinator { exists: bool },
     /// A worker's job was evicted. This input may be repeated. See
     /// [`JobState::Evicted`](crate::leader::pool::JobState::Evicted).
     JobEvicted {

@@ -15,7 +15,6 @@ mod health;
 mod in_place;
 mod input;
 pub mod lease;
-mod legacy_files;
 mod loading;
 mod measurements;
 mod member_ends;
@@ -163,8 +162,6 @@ pub struct Leader {
     absent: VecDeque<health::lost_workers::AbsentWorker>,
     /// The attempts that lost workers may still run.
     stranded: BTreeMap<WorkerId, Vec<health::rejoin::Stranded>>,
-    /// See [`Input::OlderCoordinator`].
-    has_older_coordinator: bool,
     health: health::failures::Health,
     /// The sweeps whose sampler was asked for trials that are not created yet.
     suggesting: BTreeSet<SweepId>,
@@ -226,7 +223,6 @@ impl Leader {
             lost: VecDeque::new(),
             absent: VecDeque::new(),
             stranded: BTreeMap::new(),
-            has_older_coordinator: false,
             health: health::failures::Health::default(),
             suggesting: BTreeSet::new(),
             uses_results: BTreeMap::new(),
@@ -288,11 +284,7 @@ impl Leader {
                 actions.extend(self.schedule(time, cluster));
                 actions
             }
-            Input::Connected {
-                info,
-                capabilities,
-                status,
-            } => self.connected(time, cluster, info, capabilities, status),
+            Input::Connected { info, status } => self.connected(time, cluster, info, status),
             Input::Heartbeat { worker, status } => {
                 self.measurements
                     .add_loads(time, cluster, worker, &status.gpus);
@@ -420,10 +412,6 @@ impl Leader {
                 self.record_eviction(&job, &eviction);
                 vec![]
             }
-            Input::OlderCoordinator { exists } => {
-                self.has_older_coordinator = exists;
-                vec![]
-            }
             Input::GpuLimits(limits) => {
                 self.gpu_limits = limits;
                 vec![]
@@ -489,7 +477,7 @@ impl Leader {
                 self.probed_samplers.remove(&sweep);
                 let workers = cluster.workers();
                 workers
-                    .flat_map(|worker| self.raise_limits(cluster, worker))
+                    .flat_map(|worker| orders::raise_limits(cluster, worker))
                     .collect()
             }
             Effect::Suspect { worker, reason } => {

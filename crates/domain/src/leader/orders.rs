@@ -7,7 +7,6 @@ use super::{Action, Leader};
 use crate::cluster::{Cluster, StopRequest, Sweep, Trial, WorkerState};
 use crate::id::{AttemptId, Digest, SlotId, SweepId, WorkerId};
 use crate::messages::order::{Member, Order, StartOrder, Uploading, WorkerStatus};
-use crate::model::capability::RAISED_LIMITS;
 use crate::spec::{AttemptLimits, Millis, hidden_address, with_notify_address};
 
 /// The order to start an attempt; `None` if the attempt is outdated.
@@ -115,10 +114,6 @@ pub(super) fn stop(cluster: &Cluster, id: AttemptId, save: bool) -> Order {
 }
 
 impl Leader {
-    pub fn can_attach(&self, worker: WorkerId) -> bool {
-        self.capabilities()(worker).has(crate::model::capability::ATTACH)
-    }
-
     /// Returns a warning if an edit to these limits would not reach the running trials of a sweep.
     pub fn why_limits_stay(
         &self,
@@ -127,47 +122,30 @@ impl Leader {
         new: AttemptLimits,
     ) -> Option<String> {
         let old = cluster.sweep(id)?.spec.limits;
-        let runs_sweep = |worker: &&WorkerState| {
+        let runs_sweep = |worker: &WorkerState| {
             worker
                 .attempts()
                 .any(|(_, attempt)| attempt.trial.sweep == id)
         };
-        let mut workers = cluster.workers().filter(runs_sweep).peekable();
-        if workers.peek().is_none() || new == old {
-            return None;
-        }
-
         let ms = |limit: Option<Millis>| limit.map_or(u64::MAX, |limit| limit.0);
-        if ms(new.time) < ms(old.time) || ms(new.no_progress) < ms(old.no_progress) {
-            return Some(
-                "a lower limit applies from the next start of a trial; running trials keep theirs"
-                    .to_owned(),
-            );
-        }
-
-        let older = workers.find(|worker| !self.capabilities()(worker.id()).has(RAISED_LIMITS))?;
-        Some(format!(
-            "running trials on {} keep their old limits, because that worker is an older version of bonfire; \
-             to apply the new ones, pause the sweep and resume it",
-            older.info.name
-        ))
+        let is_lower = ms(new.time) < ms(old.time) || ms(new.no_progress) < ms(old.no_progress);
+        let text =
+            "a lower limit applies from the next start of a trial; running trials keep theirs";
+        (is_lower && cluster.workers().any(runs_sweep)).then(|| text.to_owned())
     }
+}
 
-    /// Tells a worker the current limits of its attempts whose sweeps were edited. A worker does
-    /// not report which limits it has, so the leader answers each heartbeat with these orders.
-    pub(super) fn raise_limits(&self, cluster: &Cluster, worker: &WorkerState) -> Vec<Action> {
-        if !self.capabilities()(worker.id()).has(RAISED_LIMITS) {
-            return vec![];
-        }
-        let order = |(_, id): (_, AttemptId)| {
-            let sweep = cluster.sweep(id.trial.sweep).filter(|s| s.is_edited())?;
-            let worker = worker.id();
-            let limits = sweep.spec.limits;
-            let order = Order::RaiseLimits { id, limits };
-            Some(Action::Order { worker, order })
-        };
-        worker.attempts().filter_map(order).collect()
-    }
+/// Tells a worker the current limits of its attempts whose sweeps were edited. A worker does
+/// not report which limits it has, so the leader answers each heartbeat with these orders.
+pub(super) fn raise_limits(cluster: &Cluster, worker: &WorkerState) -> Vec<Action> {
+    let order = |(_, id): (_, AttemptId)| {
+        let sweep = cluster.sweep(id.trial.sweep).filter(|s| s.is_edited())?;
+        let worker = worker.id();
+        let limits = sweep.spec.limits;
+        let order = Order::RaiseLimits { id, limits };
+        Some(Action::Order { worker, order })
+    };
+    worker.attempts().filter_map(order).collect()
 }
 
 /// The members of an attempt that runs on several workers.

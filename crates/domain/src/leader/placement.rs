@@ -11,13 +11,10 @@ use std::collections::BTreeMap;
 use crate::cluster::{Cluster, WorkerState};
 use crate::id::{SlotId, WorkerId};
 use crate::messages::command::Admission;
-use crate::model::capability::{ANY_SLOTS, Capabilities};
 use crate::model::place::Place;
 use crate::model::unschedulable::{Busy, Unschedulable};
 use crate::numerics;
-use crate::placement::capacity::{
-    FreePlace, SlotRules, lack_of_device, members_in_memory, unit_sets,
-};
+use crate::placement::capacity::{FreePlace, lack_of_device, members_in_memory, unit_sets};
 use crate::placement::{
     Load, QUEUE_PER_SLOT, check_worker_fit, gpu, has_several_gpus, labels_memory_and_slots,
     members_max, memory_left, must_mix_models, needs_more_than_one_slot, numerics_class,
@@ -43,7 +40,6 @@ struct FreePlaces<'a> {
 /// to end can only help with [`Unschedulable::AllBusy`] and [`Unschedulable::TooFew`].
 pub fn decide_starts(
     cluster: &Cluster,
-    capabilities: impl Fn(WorkerId) -> Capabilities,
     spec: &Spec,
     load: &Load,
     may_queue: bool,
@@ -52,7 +48,7 @@ pub fn decide_starts(
     let FreePlaces {
         mut free,
         mut memory,
-    } = find_free(cluster, capabilities, spec, load, may_queue, usable)?;
+    } = find_free(cluster, spec, load, may_queue, usable)?;
     let members_min = usize::from(spec.resources.min_workers());
     let workers = usize::from(spec.resources.workers);
     if workers == 1 {
@@ -104,13 +100,12 @@ pub fn decide_starts(
 /// first.
 pub fn decide_joins(
     cluster: &Cluster,
-    capabilities: impl Fn(WorkerId) -> Capabilities,
     spec: &Spec,
     load: &Load,
     beside: SlotId,
     usable: impl Fn(&WorkerState) -> bool,
 ) -> Vec<Place> {
-    let found = find_free(cluster, capabilities, spec, load, false, usable);
+    let found = find_free(cluster, spec, load, false, usable);
     let (Ok(FreePlaces { mut free, memory }), Some(worker)) =
         (found, cluster.worker(beside.worker))
     else {
@@ -132,7 +127,6 @@ pub fn decide_joins(
 /// If no place is free, returns the most informative [`Unschedulable`].
 fn find_free<'a>(
     cluster: &'a Cluster,
-    capabilities: impl Fn(WorkerId) -> Capabilities,
     spec: &Spec,
     load: &Load,
     may_queue: bool,
@@ -157,8 +151,7 @@ fn find_free<'a>(
 
     for worker in cluster.workers() {
         let info = &worker.info;
-        let capabilities = capabilities(worker.id());
-        if let Err(why) = check_worker(worker, capabilities, spec) {
+        if let Err(why) = check_worker(worker, spec) {
             reason = reason.and(why);
             continue;
         }
@@ -176,20 +169,14 @@ fn find_free<'a>(
             }
         };
 
-        let any_slots = capabilities.has(ANY_SLOTS);
-        let rules = SlotRules {
-            any_slots,
-            attempts_max,
-        };
-
-        match members_max(spec, &unit_sets, any_slots) {
+        match members_max(spec, &unit_sets) {
             0 => reason = reason.and(lack_of_device(spec)),
             members => total_capacity += members as u32,
         }
 
         let mut free_on_worker = unit_sets
             .iter()
-            .flat_map(|kind| kind.free(spec, info, load, rules));
+            .flat_map(|kind| kind.free(spec, info, load, attempts_max));
         match members_in_memory(spec, memory_left(info, load)) {
             0 => lacks_memory |= free_on_worker.next().is_some(),
             members => {
@@ -281,28 +268,18 @@ fn take_group(free: &mut Vec<Place>, wanted: usize) -> Option<Vec<Place>> {
 }
 
 /// Whether attempts of this spec could use a slot if it were free.
-pub fn can_use(
-    cluster: &Cluster,
-    capabilities: impl Fn(WorkerId) -> Capabilities,
-    spec: &Spec,
-    slot: SlotId,
-) -> bool {
+pub fn can_use(cluster: &Cluster, spec: &Spec, slot: SlotId) -> bool {
     cluster.worker(slot.worker).is_some_and(|worker| {
         let unit_sets =
             unit_sets(spec, &worker.info.labels, &worker.info.slots, false).unwrap_or_default();
         let mut units = unit_sets.iter().flat_map(|kind| &kind.units);
-        check_worker(worker, capabilities(worker.id()), spec).is_ok()
+        check_worker(worker, spec).is_ok()
             && units.any(|unit| unit.contains(&usize::from(slot.slot.0)))
     })
 }
 
-fn check_worker(
-    worker: &WorkerState,
-    capabilities: Capabilities,
-    spec: &Spec,
-) -> Result<(), Unschedulable> {
+fn check_worker(worker: &WorkerState, spec: &Spec) -> Result<(), Unschedulable> {
     check_worker_fit(spec, &worker.info.labels, worker.info.memory)?;
-    capabilities.check(spec)?;
     match &worker.admission {
         Admission::Open => Ok(()),
         Admission::Draining => Err(Unschedulable::AllDraining),

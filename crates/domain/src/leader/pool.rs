@@ -17,7 +17,6 @@ use std::sync::Arc;
 
 use crate::id::{Digest, Now, WorkerId};
 use crate::model::allocation::{JOB_LABEL, JobTime};
-use crate::model::capability::Capabilities;
 use crate::model::worker::WorkerInfo;
 use crate::placement::Load;
 use crate::spec::Spec;
@@ -68,7 +67,6 @@ pub struct SweepDemand {
 #[derive(Clone, Debug)]
 pub struct Machine {
     pub info: WorkerInfo,
-    pub capabilities: Capabilities,
     /// The worker's resources that are in use. If no trial can start on the worker, all slots count
     /// as in use.
     pub load: Load,

@@ -1,9 +1,7 @@
 //! The commands of the replicated log.
 //!
-//! To change a command, add a new variant at the end of the enum. The old variant stays, and is
-//! converted when it is read.
-
-mod entry;
+//! A command may gain a field at its end: see [`crate::stored`]. What a stored command does must
+//! never change.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +11,16 @@ use serde::{Deserialize, Serialize};
 use crate::dataset::BlobRef;
 use crate::id::{AttemptId, Digest, LogIndex, SlotId, SweepId, TrialId, WallMs, WorkerId};
 use crate::messages::order::WorkerEvent;
-use crate::model::fault::AttemptEnd;
+use crate::model::fault::{AttemptEnd, LostCause};
 use crate::model::gpu_time::MeasuredLoad;
 use crate::model::hold::{Cordon, CordonedGpus};
 use crate::model::observation::Progress;
 use crate::model::origin::Origin;
-use crate::model::place::Place;
+use crate::model::place::{MemberSlots, Place};
 use crate::model::step_settings::Submitted;
+use crate::model::trial_values::ValuesAtLoss;
 use crate::model::worker::WorkerInfo;
 use crate::spec::Limits;
-
-pub use entry::{COMMAND_FORMAT, DecodeError, decode, encode};
 
 /// A change of the replicated state. `at` is the time of the leader's clock.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -35,8 +32,13 @@ pub enum Command {
         first_unacknowledged: u64,
         at: WallMs,
     },
-    /// A worker is lost or has left.
-    Lose { worker: WorkerId, at: WallMs },
+    /// A worker is lost or has left. If its cluster job has ended, the loss does not count against
+    /// the worker's trials.
+    Lose {
+        worker: WorkerId,
+        cause: LostCause,
+        at: WallMs,
+    },
     /// Changes whether a worker gets new work. This is unrelated to the admission of specs.
     Admit {
         worker: WorkerId,
@@ -44,12 +46,13 @@ pub enum Command {
         at: WallMs,
     },
     /// Submits a sweep. Repeating it with the same `request` returns the same sweep.
-    CreateSweep {
+    SubmitSweep {
         request: u64,
         name: String,
         spec: String,
         /// The dataset version to train on.
         dataset: Option<Digest>,
+        origin: Origin,
         at: WallMs,
     },
     /// Creates trials. Refused unless `first` is the sweep's next trial number.
@@ -65,9 +68,11 @@ pub enum Command {
     },
     /// The scheduler promotes its best paused trial to the next rung.
     Promote { trial: TrialId, at: WallMs },
+    /// Starts all members of an attempt, or none if any of their slots is taken. The list is
+    /// ordered by member number.
     StartAttempt {
         id: AttemptId,
-        slot: SlotId,
+        members: Vec<MemberSlots>,
         at: WallMs,
     },
     /// An event that a worker reports.
@@ -87,15 +92,22 @@ pub enum Command {
         action: TrialAction,
         at: WallMs,
     },
-    /// Creates a trial that starts from a checkpoint of another trial of the sweep.
+    /// Creates a trial that starts from a checkpoint of another trial of the sweep, and takes that
+    /// trial's stages. Admission has checked the parameters.
     Fork {
         request: u64,
         parent: TrialId,
         /// The checkpoint's step.
         step: u64,
         parameters: Assignment,
+        /// The epochs of the fork's whole training; `None` for those of the parent.
+        epochs: Option<u32>,
         at: WallMs,
     },
+    /// Applies a `Fork`, or a command that trains longer, but neither records stages nor pins
+    /// checkpoints. Only converted logs have this command: their later entries may delete those
+    /// checkpoints.
+    WithoutStages(Box<Command>),
     /// Ends a sweep in which nothing runs or will run.
     Finish {
         sweep: SweepId,
@@ -132,15 +144,8 @@ pub enum Command {
     Tell {
         id: AttemptId,
         report: ClientReport,
-        at: WallMs,
-    },
-    /// Like `CreateSweep`, but also records how the sweep was submitted.
-    SubmitSweep {
-        request: u64,
-        name: String,
-        spec: String,
-        dataset: Option<Digest>,
-        origin: Origin,
+        /// The metrics that requirements or objectives use. They must be finite.
+        metrics: BTreeMap<String, f64>,
         at: WallMs,
     },
     /// Attaches a file to a trial, and replaces any artifact with the same name.
@@ -162,14 +167,6 @@ pub enum Command {
         parameters: Assignment,
         at: WallMs,
     },
-    /// Like `Tell`, with the metrics that requirements or objectives use. The metrics must be
-    /// finite.
-    TellMeasured {
-        id: AttemptId,
-        report: ClientReport,
-        metrics: BTreeMap<String, f64>,
-        at: WallMs,
-    },
     /// Speculation: trains a trial before its promotion, because a slot is idle. The scheduler
     /// still treats the trial as waiting.
     PromoteEarly { trial: TrialId, at: WallMs },
@@ -179,13 +176,6 @@ pub enum Command {
     /// The leader's clock was changed, or no leader ran for a while. Shifts the start times of all
     /// time limits by this many milliseconds.
     ShiftTimes { by_ms: i64 },
-    /// Starts an attempt on several workers at once, or on none if any of the slots is taken. The
-    /// slots are ordered by member number.
-    StartGroup {
-        id: AttemptId,
-        slots: Vec<SlotId>,
-        at: WallMs,
-    },
     /// Adds a worker to a running attempt.
     JoinAttempt {
         id: AttemptId,
@@ -200,11 +190,7 @@ pub enum Command {
     /// A member of a program has ended because it was ordered to. The trial then does not count as
     /// complete, even if the first member ends without an error.
     Interrupt { id: AttemptId, at: WallMs },
-    /// Like `Lose`, for a worker that ran as a cluster job. The loss does not count against the
-    /// worker's trials.
-    EndJob { worker: WorkerId, at: WallMs },
-    /// Replaces the spec of a sweep that has not ended. Refused unless `before` is the digest of
-    /// the sweep's current spec.
+    /// Replaces the spec of a sweep. Refused unless `before` is the digest of its current spec.
     EditSweep {
         sweep: SweepId,
         before: Digest,
@@ -212,6 +198,8 @@ pub enum Command {
         spec: String,
         /// A description of the changes, for the sweep's history.
         what: String,
+        /// Whether the sweep has ended, and runs again.
+        reopens: bool,
         at: WallMs,
     },
     /// Tells an attempt to save and free its slots for the sweep `by`, which has a higher priority.
@@ -242,14 +230,6 @@ pub enum Command {
     /// Deletes versions of a dataset, and the dataset itself if no version is left. Refused if a
     /// sweep uses any of these versions.
     DeleteDataset { name: String, versions: Vec<Digest> },
-    /// Like `EditSweep`, for a sweep that has ended. The sweep runs again.
-    ContinueSweep {
-        sweep: SweepId,
-        before: Digest,
-        spec: String,
-        what: String,
-        at: WallMs,
-    },
     /// Skips an event whose blobs cannot be confirmed now, so that it does not block the worker's
     /// later events. The worker sends the skipped event again.
     PostponeEvent {
@@ -277,13 +257,6 @@ pub enum Command {
         before: Digest,
         blob: BlobRef,
     },
-    /// Like `StartGroup`, but used when the slots of a member are not adjacent. The attempt may
-    /// have a single member.
-    StartScattered {
-        id: AttemptId,
-        places: Vec<Place>,
-        at: WallMs,
-    },
     /// No trial of the sweep is running, so the time until the next trial starts does not count
     /// towards `search.limit.time`.
     StopClock { sweep: SweepId, at: WallMs },
@@ -305,10 +278,14 @@ pub enum Command {
     /// The failure of this attempt does not count against `retry.attempts`. The command is logged
     /// before the attempt's end, or when a later attempt has run well.
     Excuse { id: AttemptId, reason: String },
-    /// A lost worker is back and still runs these members, which make up a whole attempt. Refused
-    /// if the trial has been restarted since.
+    /// A lost worker is back and still runs these members, which make up a whole attempt. If the
+    /// trial has been restarted since, the later attempts are overruled. Refused if one of them has
+    /// reached its target or stored a checkpoint.
     ResumeAttempt {
         members: Vec<(AttemptId, Place)>,
+        /// The trial's values at the time of the loss, which later attempts may have replaced.
+        /// Without them, no attempt is overruled.
+        values: Option<ValuesAtLoss>,
         at: WallMs,
     },
     /// Records that an attempt which has already ended was evicted with its job. Repeated evictions
@@ -357,8 +334,6 @@ pub enum Command {
     },
     /// Records the progress of jobs that have reported no objective.
     RecordProgress(Vec<(AttemptId, Progress)>),
-    /// Submits all of these pipeline steps, or none. Each step is listed after its upstream steps.
-    SubmitSteps { steps: Vec<NewStep>, at: WallMs },
     /// Gives a waiting step its rows, and the spec that was completed from those rows and from the
     /// model of `model.from`. Refused unless `before` is the digest of the step's current spec.
     SetStepRows {
@@ -366,30 +341,6 @@ pub enum Command {
         before: Digest,
         spec: String,
         dataset: Digest,
-    },
-    /// Like [`TrialAction::TrainTo`], but also records the trial's stages, and pins the checkpoint
-    /// with which the trial had completed.
-    TrainLonger {
-        trial: TrialId,
-        epochs: u32,
-        at: WallMs,
-    },
-    /// Like [`SweepAction::Extend`] with more epochs, and records the same for all trials.
-    LengthenSweep {
-        sweep: SweepId,
-        limits: Limits,
-        at: WallMs,
-    },
-    /// Like `Fork`, but the fork takes the stages of its parent. Admission has checked the
-    /// parameters.
-    ForkWithStages {
-        request: u64,
-        parent: TrialId,
-        step: u64,
-        parameters: Assignment,
-        /// The epochs of the fork's whole training; `None` for those of the parent.
-        epochs: Option<u32>,
-        at: WallMs,
     },
     /// Records that a sweep is meant for an MLflow server, or that the server has all of it.
     RecordMlflow {
@@ -406,9 +357,9 @@ pub enum Command {
         sweep: SweepId,
         warnings: Vec<(String, String)>,
     },
-    /// Like `SubmitSteps`, with what `--resume` needs to know later. Also cancels the sweeps of the
-    /// pipeline that are no longer wanted.
-    SubmitPipeline {
+    /// Submits all of these pipeline steps, or none. Each step is listed after its upstream steps.
+    /// Also cancels the sweeps of the pipeline that are no longer wanted.
+    SubmitSteps {
         steps: Vec<(NewStep, StepOrigin)>,
         cancelled: Vec<SweepId>,
         at: WallMs,
@@ -421,15 +372,6 @@ pub enum Command {
     /// Somebody other than the owner is about to resume a paused sweep in place. The trials that
     /// would begin again over their own files stay paused.
     HoldForOwner { sweep: SweepId },
-    /// Like `ResumeAttempt`, although the trial has been restarted since. The later attempts are
-    /// overruled. Refused if one of them has reached its target or stored a checkpoint.
-    ReinstateAttempt {
-        members: Vec<(AttemptId, Place)>,
-        /// The trial's values at the time of the loss, which later attempts may have replaced. The
-        /// bytes are a `ValuesAtLoss` in postcard.
-        values: Vec<u8>,
-        at: WallMs,
-    },
     /// Logged before the `Lose` of a worker whose machine may be dead. The worker stays listed
     /// until it joins again, or until `ForgetLoss`.
     RecordLoss {

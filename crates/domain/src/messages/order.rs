@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use crate::dataset::BlobRef;
 use crate::id::{AttemptId, Digest, Slot, SlotId, WorkerId};
 use crate::model::allocation::JobTime;
-use crate::model::capability::Capabilities;
 use crate::model::checkpoint::Checkpoint;
 use crate::model::fault::AttemptEnd;
 use crate::spec::AttemptLimits;
@@ -31,8 +30,7 @@ pub struct StartOrder {
     pub label: String,
     /// The member's slot, or its first slot if it has several.
     pub slot: Slot,
-    /// The full list of slots of each member on this worker whose slots are not adjacent. Only sent
-    /// to workers with [`ANY_SLOTS`](crate::model::capability::ANY_SLOTS).
+    /// The full list of slots of each member on this worker whose slots are not adjacent.
     pub scattered: Vec<Vec<Slot>>,
     /// The canonical spec of the sweep. Filling in `parameters` gives the spec of the trial.
     pub spec: String,
@@ -53,7 +51,7 @@ pub struct StartOrder {
     /// from that trial.
     pub changed_parameters: Vec<String>,
     /// The trial has no value of the objective yet: it is not a fork, and no earlier attempt has
-    /// reported one. Older coordinators never set this.
+    /// reported one.
     pub lacks_value: bool,
     /// The step after which the trial's next stage begins. A built-in model ends the attempt there.
     pub until_step: Option<u64>,
@@ -147,8 +145,6 @@ pub struct Peer {
     pub number: u16,
     /// `HOST:PORT` and the key that identifies the member.
     pub address: String,
-    /// The capabilities of the member's worker. Empty if the coordinator is too old to send them.
-    pub capabilities: Capabilities,
 }
 
 /// A message from a worker to the leader. Events have consecutive numbers, are accepted in this
@@ -353,7 +349,7 @@ pub struct WorkerStatus {
     /// The data directory cannot be written, because its disk is full or read-only.
     pub disk_full: bool,
     /// Why the data directory cannot be written: its path and the system's error. Empty if the
-    /// directory is writable, and for older workers.
+    /// directory is writable.
     pub disk_error: String,
     /// Names the outputs that exist only on this worker, if its disk is running out of space.
     /// Otherwise empty.
@@ -371,10 +367,9 @@ pub struct WorkerStatus {
     /// Attempts that only wait for their uploads to be stored.
     pub uploading: Vec<Uploading>,
     pub health_conditions: Vec<HealthCondition>,
-    /// Attempts that end without having begun, and so have touched no files. Older workers leave
-    /// this list empty.
+    /// Attempts that end without having begun, and so have touched no files.
     pub unstarted: Vec<AttemptId>,
-    /// One entry for each of `attempts`. Older workers leave this list empty.
+    /// One entry for each of `attempts`.
     pub runs: Vec<AttemptRun>,
 }
 

@@ -12,8 +12,7 @@ pub(crate) const PER_GPU_HOUR: f64 = 100.0 * 3_600_000.0;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Day(pub u64);
 
-/// All fields are in hundredths of a GPU, multiplied by milliseconds. Stored with postcard, so the
-/// type never changes.
+/// All fields are in hundredths of a GPU, multiplied by milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuTime {
     /// The time for which trials have held GPUs.

@@ -1,8 +1,9 @@
 //! A hold takes a worker or one of its GPUs out of scheduling: no trial starts there.
 //!
-//! Holds have three sources. Users cordon and drain ([`Cordon`], in the replicated state), workers
-//! report health conditions in their heartbeats, and the leader draws conclusions from failures
-//! (`leader/health/blame.rs`). Placement and all views only see [`Hold`].
+//! Holds have four sources. Users cordon and drain ([`Cordon`], in the replicated state), workers
+//! report health conditions in their heartbeats, the leader draws conclusions from failures
+//! (`leader/health/blame.rs`), and a worker may need an upgrade. Placement and all views only see
+//! [`Hold`].
 
 use std::collections::BTreeSet;
 
@@ -17,6 +18,8 @@ pub enum HoldKind {
     Draining,
     /// Cordoned: running trials go on.
     Closed,
+    /// The worker [needs an upgrade](WorkerInfo::needs_upgrade): running trials go on.
+    Outdated,
     Unhealthy,
     Quarantined,
     /// The GPU's memory is in use, although no trial runs there.
@@ -90,6 +93,7 @@ impl HoldKind {
         match self {
             HoldKind::Draining => "draining",
             HoldKind::Closed => "closed",
+            HoldKind::Outdated => "outdated",
             HoldKind::Unhealthy => "unhealthy",
             HoldKind::Quarantined => "quarantined",
             HoldKind::Occupied => "occupied",

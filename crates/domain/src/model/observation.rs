@@ -8,15 +8,14 @@ use super::metric::{Point, is_system};
 use super::origin::GitRevision;
 use crate::id::Digest;
 
-/// How far a program has trained. Stored with postcard, so the type never changes.
+/// How far a program has trained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Progress {
     pub epoch: u64,
     pub step: u64,
 }
 
-/// The user's folder as a worker found it at the start of a trial. Stored with postcard, so the
-/// type never changes.
+/// The user's folder as a worker found it at the start of a trial.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeenFiles {
     pub git: Option<GitRevision>,

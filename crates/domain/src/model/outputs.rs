@@ -112,7 +112,7 @@ pub struct AttemptFacts {
     pub named_by_steps: Vec<String>,
 }
 
-/// `POST /v1/outputs`. The log stores this type and the types below, so they never change.
+/// `POST /v1/outputs`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Delivery {
     pub writer: Writer,

@@ -13,6 +13,23 @@ pub struct Place {
     pub slots: Vec<Slot>,
 }
 
+/// The slots that the leader has chosen for a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MemberSlots {
+    /// As many adjacent slots as the spec needs, beginning with this one.
+    From(SlotId),
+    Exactly(Place),
+}
+
+impl MemberSlots {
+    pub fn first(&self) -> SlotId {
+        match self {
+            MemberSlots::From(first) => *first,
+            MemberSlots::Exactly(place) => place.first(),
+        }
+    }
+}
+
 impl Place {
     /// The slot whose executor runs the member. Trials and messages identify a place by this slot.
     pub fn first(&self) -> SlotId {

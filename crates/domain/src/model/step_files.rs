@@ -14,7 +14,7 @@ pub const LISTED_MAX: usize = 1_000;
 /// The most files in the record of a sweep. Roots beyond this limit are not recorded.
 const RECORDED_MAX: usize = 20_000;
 
-/// A version of a file. The log stores this type with postcard, so the type never changes.
+/// A version of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     pub bytes: u64,
@@ -33,7 +33,7 @@ impl Stamp {
     }
 }
 
-/// The files of a root. The log stores this type with postcard, so the type never changes.
+/// The files of a root.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {
     /// By path below the root. If the root is a file, that path is empty.
@@ -42,8 +42,7 @@ pub struct Listing {
     pub is_partial: bool,
 }
 
-/// What a worker has found. All paths are absolute. The log stores this type with postcard, so the
-/// type never changes.
+/// What a worker has found. All paths are absolute.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileReport {
     pub roots: BTreeMap<String, Listing>,
@@ -53,8 +52,7 @@ pub struct FileReport {
     pub outputs: Option<OutputsInPlace>,
 }
 
-/// What a trial has left in its user's folder. The log stores this type with postcard, so the type
-/// never changes.
+/// What a trial has left in its user's folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputsInPlace {
     /// The matches of `keep`.

@@ -6,7 +6,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Stored with postcard, so the type never changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrainingCount {
     /// The optimiser steps. `None` if the hook has seen no optimiser.
@@ -18,7 +17,7 @@ pub struct TrainingCount {
     pub epochs: Option<u64>,
 }
 
-/// What an attempt has counted so far. Stored with postcard, so the type never changes.
+/// What an attempt has counted so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptCount {
     /// The count of the checkpoint from which the attempt has continued.

@@ -35,7 +35,7 @@ pub enum Unschedulable {
     NoSlotWithLabel { label: String, value: String },
     #[error("no worker has {bytes} bytes of memory")]
     NoWorkerWithMemory { bytes: u64 },
-    #[error("no worker runs commands: they were started with --no-programs, or are older versions")]
+    #[error("no worker runs commands: they were started with --no-programs")]
     NoWorkerForPrograms,
     #[error("no worker has the folder {folder} (bonfire worker --shared)")]
     NoWorkerWithFolder { folder: String },
@@ -56,8 +56,6 @@ pub enum Unschedulable {
         "build.product needs {needed}, but a worker has {found}: build on a machine like the workers, or cross-compile for them"
     )]
     NoWorkerWithPlatform { needed: String, found: String },
-    #[error("workers of an earlier version cannot {lack}")]
-    NoWorkerWithCapability { lack: &'static str },
     #[error("the jobs of the free workers end before a trial could save its work")]
     TooLittleTime,
     #[error("every suitable worker is draining")]

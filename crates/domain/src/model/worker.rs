@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::version::{self, Age, VERSION};
 use crate::id::WorkerId;
 
 /// How a worker describes itself when it joins.
@@ -16,12 +17,19 @@ pub struct WorkerInfo {
     pub labels: BTreeMap<String, String>,
     /// Memory of the machine in bytes.
     pub memory: u64,
-    /// The worker's version, only shown to users. Decisions use the worker's
-    /// [capabilities](super::capability).
+    /// The version of bonfire.
     pub version: String,
     /// The numerics class: build, engine and processor. Results are bit-identical only within one
     /// class.
     pub numerics: String,
+}
+
+impl WorkerInfo {
+    /// Whether the worker is of the previous release. It finishes its attempts, and gets no new
+    /// ones. Workers of other releases cannot connect.
+    pub fn needs_upgrade(&self) -> bool {
+        version::compare(&self.version, VERSION) == Age::Previous
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

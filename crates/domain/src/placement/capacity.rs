@@ -24,16 +24,6 @@ pub(crate) struct UnitSet<'a> {
     needed: usize,
 }
 
-/// The rules for which slots a member may get.
-#[derive(Clone, Copy)]
-pub(crate) struct SlotRules {
-    /// Whether a member may get slots that are not adjacent. False for workers of earlier releases,
-    /// which are told only the first slot.
-    pub any_slots: bool,
-    /// A slot counts as free if it has fewer attempts than this.
-    pub attempts_max: usize,
-}
-
 /// A free place for a member. Better places sort first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FreePlace<'a> {
@@ -118,27 +108,22 @@ pub(crate) fn unit_sets<'a>(
 
 impl<'a> UnitSet<'a> {
     /// How many members fit if nothing else runs. Memory is not counted.
-    pub fn members_max(&self, spec: &Spec, any_slots: bool) -> usize {
-        let members = if any_slots || self.needed == 1 {
-            self.units.len() / self.needed
-        } else {
-            combine(&self.units, self.needed, false).len()
-        };
+    pub fn members_max(&self, spec: &Spec) -> usize {
+        let members = self.units.len() / self.needed;
         members.min(members_in_gpu_share(spec, 100))
     }
 
     /// The free places. All of these places can be used at the same time, if the worker has enough
-    /// memory.
+    /// memory. A slot counts as free if it has fewer attempts than `attempts_max`.
     pub fn free(
         &self,
         spec: &Spec,
         worker: &WorkerInfo,
         load: &Load,
-        rules: SlotRules,
+        attempts_max: usize,
     ) -> Vec<FreePlace<'a>> {
         let attempts = |slot: usize| load.attempts(slot_id(worker, slot));
-        let is_free =
-            |unit: &&Unit| (unit.start..unit.end).all(|s| attempts(s) < rules.attempts_max);
+        let is_free = |unit: &&Unit| (unit.start..unit.end).all(|s| attempts(s) < attempts_max);
         let units: Vec<Unit> = self.units.iter().filter(is_free).cloned().collect();
         if units.len() < self.needed {
             return Vec::new();
@@ -171,7 +156,7 @@ impl<'a> UnitSet<'a> {
         };
 
         let members = members_in_gpu_share(spec, gpu_percent_left);
-        combine(&units, self.needed, rules.any_slots)
+        combine(&units, self.needed)
             .into_iter()
             .take(members)
             .map(free)
@@ -181,7 +166,7 @@ impl<'a> UnitSet<'a> {
 
 /// Makes as many places of `needed` units as possible. Adjacent units come first, since adjacent
 /// GPUs often have the fastest interconnect.
-fn combine(units: &[Unit], needed: usize, any_slots: bool) -> Vec<Vec<Slot>> {
+fn combine(units: &[Unit], needed: usize) -> Vec<Vec<Slot>> {
     let place = |units: &[Unit]| -> Vec<Slot> {
         let slots = units.iter().cloned().flatten();
         slots.map(|slot| Slot(slot as u16)).collect()
@@ -194,9 +179,7 @@ fn combine(units: &[Unit], needed: usize, any_slots: bool) -> Vec<Vec<Slot>> {
         leftover.extend_from_slice(groups.remainder());
         places.extend(groups.map(place));
     }
-    if any_slots {
-        places.extend(leftover.chunks_exact(needed).map(place));
-    }
+    places.extend(leftover.chunks_exact(needed).map(place));
     places
 }
 

@@ -1,4 +1,4 @@
-//! Checks whether a worker has the labels, the memory and the capabilities that a spec needs.
+//! Checks whether a worker has the labels and the memory that a spec needs.
 
 use std::collections::BTreeMap;
 

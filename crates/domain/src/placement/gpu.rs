@@ -72,7 +72,7 @@ pub fn gpu_id_label(device: &str) -> String {
 }
 
 /// What identifies a GPU in the fleet, whichever worker offers the GPU. Usually the UUID. `None`
-/// if no driver has described the GPU, and for workers of earlier releases.
+/// if no driver has described the GPU.
 pub fn gpu_id<'a>(labels: &'a BTreeMap<String, String>, device: &str) -> Option<&'a str> {
     labels.get(&gpu_id_label(device)).map(String::as_str)
 }
@@ -159,7 +159,7 @@ pub(crate) fn check(
     let support = GpuSupport::from_labels(labels, device);
     let needs_cuda = matches!(spec.train.device, DeviceSpec::Cuda(_));
     let problem = match (support.numerics, support.problem) {
-        (None, None) => "its worker is an older version of bonfire; upgrade it".to_owned(),
+        (None, None) => "its worker has not checked it".to_owned(),
         (None, Some(problem)) => problem,
         (Some(_), Some(problem)) if needs_cuda => problem,
         (Some(gpu), _) if spec.train.precision == Precision::Bf16 && !support.has_bf16 => {

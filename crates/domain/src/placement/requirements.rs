@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::trains_on_gpu;
-use crate::model::capability::Capabilities;
 use crate::spec::{DeviceSpec, EngineSpec, ModelSpec, Platform, Precision, Spec};
 
 /// Specs with equal requirements can use the same slots, and have the same claim to those slots. So
@@ -24,7 +23,6 @@ pub struct ResourceRequirements {
     gpu_memory: Option<u64>,
     memory: Option<u64>,
     labels: BTreeMap<String, String>,
-    capabilities: Capabilities,
     is_program: bool,
     has_image: bool,
     has_account: bool,
@@ -60,7 +58,6 @@ impl ResourceRequirements {
             gpu_memory: resources.gpu_memory,
             memory: resources.memory,
             labels: resources.labels.clone(),
-            capabilities: Capabilities::needed_by(spec),
             is_program: spec.program.is_some(),
             has_image: spec.has_image(),
             has_account: spec.program.iter().any(|program| program.account.is_some()),

@@ -94,7 +94,6 @@ pub(super) fn last_command(sweep: &Sweep, trial: &Trial) -> Option<Vec<String>> 
 
     // The sweep's command may have been replaced since the attempt started.
     if let Some((_, command, groups)) = sweep
-        .named
         .earlier_commands
         .iter()
         .find(|(until, ..)| last.started < *until)

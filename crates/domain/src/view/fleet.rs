@@ -12,7 +12,6 @@ use crate::id::WorkerId;
 use crate::leader::{Leader, holds};
 use crate::messages::order::GpuLoad;
 use crate::model::alert::LostWorker;
-use crate::model::capability::Capabilities;
 use crate::model::hold::{Cordon, Hold, HoldKind};
 use crate::model::worker::WorkerInfo;
 
@@ -43,9 +42,6 @@ pub struct WorkerDocument {
     /// The work that draining the worker would lose.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsaved: Vec<UnsavedDocument>,
-    /// The [`Capabilities`] that the coordinator knows and this older worker lacks, by name.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub lacks: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -73,15 +69,15 @@ pub struct FleetDocument {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub away: Vec<WorkerDocument>,
     /// Cordoned workers that are neither connected nor in `lost`. The cordon applies again when
-    /// they return. `None` from coordinators that cannot cordon workers.
+    /// they return.
     #[serde(default)]
-    pub closed: Option<Vec<WorkerDocument>>,
+    pub closed: Vec<WorkerDocument>,
     /// Problems that may keep workers from joining, each with its remedy.
     #[serde(default)]
     pub notices: Vec<String>,
     #[serde(default)]
     pub pools: Vec<PoolDocument>,
-    /// The [newer settings](crate::model::settings) that the leader knows.
+    /// Only command lines of 0.6 read this.
     #[serde(default)]
     pub settings: Vec<String>,
     /// What needs a person.
@@ -145,10 +141,6 @@ fn worker_document(
         .collect();
     running.dedup(); // an attempt may have several members here
 
-    let capabilities = contact.and_then(|contact| contact.capabilities);
-    let is_lacking = |name: &&str| capabilities.is_some_and(|announced| !announced.has(name));
-    let lacks = Capabilities::ALL.names().filter(is_lacking);
-
     WorkerDocument {
         used: crate::view::used_slots(cluster, worker) as u32,
         running,
@@ -161,7 +153,6 @@ fn worker_document(
             worker,
             status.map_or(&[], |status| &status.uploading),
         ),
-        lacks: lacks.map(str::to_owned).collect(),
         gpus: status
             .iter()
             .flat_map(|status| &status.gpus)
@@ -254,7 +245,6 @@ fn without_attempts(info: &WorkerInfo, state: &str, reason: Option<String>) -> W
         lost: None,
         set_aside: Vec::new(),
         unsaved: Vec::new(),
-        lacks: Vec::new(),
     }
 }
 

@@ -373,11 +373,12 @@ mod tests {
     fn errors_tell_a_missing_sweep_from_one_without_trials() {
         let text = b"kind: sweep\nversion: 1\nname: new\nmodel: { kind: noop, x: 0.5 }\n";
         let mut cluster = Cluster::new();
-        let command = Command::CreateSweep {
+        let command = Command::SubmitSweep {
             request: 1,
             name: "new".to_owned(),
             spec: crate::spec::check(text, &[]).unwrap().canonical(),
             dataset: None,
+            origin: Default::default(),
             at: WallMs(0),
         };
         cluster.apply(LogIndex(1), command);

@@ -1,26 +1,29 @@
 //! An encoded example of each command that was ever written to a log, which must stay readable.
 //!
-//! `UPDATE_GOLDEN=1` writes the files of new variants and never changes an existing file.
+//! `tests/golden/log` has the entries of versions up to 0.6, and `tests/golden/log-10.txt` those of
+//! the current format. `UPDATE_GOLDEN=1` adds lines for new examples, and never changes a line.
 // Golden files are read and written here, which the crate itself may not do.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod newer;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::messages::command::{
-    Admission, ClientReport, Command, DecodeError, SweepAction, SweepEnding, TrialAction, decode,
-    encode,
+    Admission, ClientReport, Command, SweepAction, SweepEnding, TrialAction,
 };
 use bonfire_domain::messages::order::WorkerEvent;
 use bonfire_domain::model::checkpoint::Checkpoint;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::model::origin::{GitRevision, Origin};
+use bonfire_domain::model::place::MemberSlots;
 use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
 use bonfire_domain::search::Value;
 use bonfire_domain::spec::Limits;
+use bonfire_domain::stored::{
+    DecodeError, convert_entry, decode_entry as decode, encode_entry as encode,
+};
 use bonfire_domain::{
     Attempt, AttemptId, Digest, LogIndex, Slot, SlotId, SweepId, TrialId, WallMs, WorkerId,
 };
@@ -49,7 +52,12 @@ fn examples() -> Vec<(&'static str, Command)> {
         event,
         at,
     };
-    let tell = |report| Command::Tell { id, report, at };
+    let tell = |report| Command::Tell {
+        id,
+        report,
+        metrics: Default::default(),
+        at,
+    };
     let ended = |end| report(WorkerEvent::Ended { id, end });
 
     let checkpoint = Box::new(Checkpoint {
@@ -81,7 +89,14 @@ fn examples() -> Vec<(&'static str, Command)> {
                 at,
             },
         ),
-        ("lose", Command::Lose { worker, at }),
+        (
+            "lose",
+            Command::Lose {
+                worker,
+                cause: LostCause::WorkerGone,
+                at,
+            },
+        ),
         (
             "admit",
             Command::Admit {
@@ -94,11 +109,12 @@ fn examples() -> Vec<(&'static str, Command)> {
         ),
         (
             "create-sweep",
-            Command::CreateSweep {
+            Command::SubmitSweep {
                 request: 77,
                 name: "digits-k2f".to_owned(),
                 spec: "{}".to_owned(),
                 dataset: Some(Digest::of(b"rows")),
+                origin: Default::default(),
                 at,
             },
         ),
@@ -118,10 +134,10 @@ fn examples() -> Vec<(&'static str, Command)> {
             "start-attempt",
             Command::StartAttempt {
                 id,
-                slot: SlotId {
+                members: vec![MemberSlots::From(SlotId {
                     worker,
                     slot: Slot(1),
-                },
+                })],
                 at,
             },
         ),
@@ -183,7 +199,7 @@ fn examples() -> Vec<(&'static str, Command)> {
         ),
         (
             "control-sweep-extend",
-            Command::ControlSweep {
+            Command::WithoutStages(Box::new(Command::ControlSweep {
                 sweep,
                 action: SweepAction::Extend {
                     limits: Limits {
@@ -195,15 +211,15 @@ fn examples() -> Vec<(&'static str, Command)> {
                     },
                 },
                 at,
-            },
+            })),
         ),
         (
             "control-trial-train-to",
-            Command::ControlTrial {
+            Command::WithoutStages(Box::new(Command::ControlTrial {
                 trial,
                 action: TrialAction::TrainTo { epochs: 40 },
                 at,
-            },
+            })),
         ),
         (
             "shift-times",
@@ -221,13 +237,14 @@ fn examples() -> Vec<(&'static str, Command)> {
         ),
         (
             "fork",
-            Command::Fork {
+            Command::WithoutStages(Box::new(Command::Fork {
                 request: 78,
                 parent: trial,
                 step: 1_200,
                 parameters: parameters.clone(),
+                epochs: None,
                 at,
-            },
+            })),
         ),
         (
             "exploit",
@@ -299,7 +316,7 @@ fn examples() -> Vec<(&'static str, Command)> {
         ),
         (
             "tell-measured",
-            Command::TellMeasured {
+            Command::Tell {
                 id,
                 report: ClientReport::Value { value: 0.25 },
                 metrics: BTreeMap::from([("latency_ms".to_owned(), 12.5)]),
@@ -335,13 +352,13 @@ fn examples() -> Vec<(&'static str, Command)> {
         ),
         (
             "start-group",
-            Command::StartGroup {
+            Command::StartAttempt {
                 id,
-                slots: vec![
-                    SlotId {
+                members: vec![
+                    MemberSlots::From(SlotId {
                         worker,
-                        slot: Slot(1),
-                    };
+                        slot: Slot(1)
+                    });
                     2
                 ],
                 at,
@@ -377,6 +394,7 @@ fn examples() -> Vec<(&'static str, Command)> {
                 spec: "{}".to_owned(),
                 what: "changed a".to_owned(),
                 at,
+                reopens: false,
             },
         ),
         ("preempt", Command::Preempt { id, by: sweep }),
@@ -408,7 +426,14 @@ fn examples() -> Vec<(&'static str, Command)> {
         ),
         ("resize", Command::Resize { id }),
         ("interrupt", Command::Interrupt { id, at }),
-        ("end-job", Command::EndJob { worker, at }),
+        (
+            "end-job",
+            Command::Lose {
+                worker,
+                cause: LostCause::JobEnded,
+                at,
+            },
+        ),
         (
             "control-sweep-retry",
             Command::ControlSweep {
@@ -446,11 +471,7 @@ fn examples() -> Vec<(&'static str, Command)> {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    let lines: Vec<String> = bytes
-        .chunks(32)
-        .map(|line| line.iter().map(|b| format!("{b:02x}")).collect())
-        .collect();
-    lines.join("\n") + "\n"
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn unhex(text: &str) -> Vec<u8> {
@@ -462,21 +483,38 @@ fn unhex(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn every_command_keeps_its_released_encoding() {
-    let folder = PathBuf::from("tests/golden/log");
+fn old_entries_are_converted_to_commands_that_do_the_same() {
+    let examples: BTreeMap<_, _> = examples().into_iter().chain(newer::examples()).collect();
+    for file in std::fs::read_dir("tests/golden/log").unwrap() {
+        let path = file.unwrap().path();
+        let name = path.file_stem().unwrap().to_str().unwrap();
+        let expected = vec![examples[name].clone()];
+        let old = unhex(&std::fs::read_to_string(&path).unwrap());
+        assert_eq!(decode(&old).unwrap(), expected, "{name}");
+
+        let converted = convert_entry(&old).unwrap().unwrap();
+        assert_eq!(decode(&converted).unwrap(), expected, "{name}");
+        assert_eq!(convert_entry(&converted), Ok(None));
+    }
+}
+
+#[test]
+fn every_command_of_the_current_format_stays_readable() {
+    let path = "tests/golden/log-10.txt";
+    let mut golden = std::fs::read_to_string(path).unwrap();
     for (name, command) in examples().into_iter().chain(newer::examples()) {
-        let path = folder.join(format!("{name}.hex"));
-        let entry = encode(std::slice::from_ref(&command));
-        if std::env::var_os("UPDATE_GOLDEN").is_some() && !path.exists() {
-            std::fs::write(&path, hex(&entry)).unwrap();
+        let commands = vec![command];
+        let entry = encode(&commands);
+        assert_eq!(decode(&entry).unwrap(), commands, "{name}");
+
+        let prefix = format!("{name} ");
+        let is_new = !golden.lines().any(|line| line.starts_with(&prefix));
+        if is_new && std::env::var_os("UPDATE_GOLDEN").is_some() {
+            golden += &format!("{prefix}{}\n", hex(&entry));
+            std::fs::write(path, &golden).unwrap();
         }
-        let golden = unhex(&std::fs::read_to_string(&path).unwrap());
-        assert_eq!(
-            decode(&golden).unwrap(),
-            vec![command],
-            "{name} is decoded differently"
-        );
-        assert_eq!(hex(&golden), hex(&entry), "{name} is encoded differently");
+        let line = golden.lines().find_map(|line| line.strip_prefix(&prefix));
+        assert_eq!(decode(&unhex(line.unwrap())).unwrap(), commands, "{name}");
     }
 }
 

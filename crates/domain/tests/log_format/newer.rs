@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::messages::command::{Command, NewStep, StepAction, StepOrigin};
+use bonfire_domain::messages::command::{
+    Command, NewStep, StepAction, StepOrigin, SweepAction, TrialAction,
+};
 use bonfire_domain::messages::order::WorkerEvent;
 use bonfire_domain::model::fault::{Failure, failed};
 use bonfire_domain::model::gpu_time::{Day, GpuTime, MeasuredLoad};
 use bonfire_domain::model::hold::{Cordon, CordonedGpus};
 use bonfire_domain::model::observation::Progress;
-use bonfire_domain::model::place::Place;
+use bonfire_domain::model::place::{MemberSlots, Place};
+use bonfire_domain::model::trial_values::ValuesAtLoss;
 use bonfire_domain::{Attempt, AttemptId, Digest, Slot, SweepId, TrialId, WallMs, WorkerId};
 
 pub fn examples() -> Vec<(&'static str, Command)> {
@@ -39,12 +42,13 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         vec!["note".to_owned()],
     );
 
-    let continued = Command::ContinueSweep {
+    let continued = Command::EditSweep {
         sweep,
         before: digest,
         spec: "{}".to_owned(),
         what: "changed a".to_owned(),
         at,
+        reopens: true,
     };
 
     let postponed = Command::PostponeEvent {
@@ -109,13 +113,23 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         ("excuse", Command::Excuse { id, reason }),
         (
             "reinstate-attempt",
-            Command::ReinstateAttempt {
+            Command::ResumeAttempt {
                 members: members.clone(),
-                values: vec![0, 0, 0, 1, 0],
+                values: Some(ValuesAtLoss {
+                    exact: true,
+                    ..ValuesAtLoss::default()
+                }),
                 at,
             },
         ),
-        ("resume-attempt", Command::ResumeAttempt { members, at }),
+        (
+            "resume-attempt",
+            Command::ResumeAttempt {
+                members,
+                values: None,
+                at,
+            },
+        ),
         ("postpone-event", postponed),
         ("report-replaced", report(replaced)),
         ("report-kept-large", report(kept)),
@@ -139,7 +153,11 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         ("fail-member", Command::FailMember { id, end, at }),
         (
             "start-scattered",
-            Command::StartScattered { id, places, at },
+            Command::StartAttempt {
+                id,
+                members: places.into_iter().map(MemberSlots::Exactly).collect(),
+                at,
+            },
         ),
         ("stop-clock", Command::StopClock { sweep, at }),
         (
@@ -194,14 +212,18 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         (
             "submit-steps",
             Command::SubmitSteps {
-                steps: vec![NewStep {
-                    request: 7,
-                    name: "a-b".to_owned(),
-                    spec: "{}".to_owned(),
-                    dataset: Some(Digest::of(b"rows")),
-                    origin: Default::default(),
-                    hand_over: Some("[]".to_owned()),
-                }],
+                steps: vec![(
+                    NewStep {
+                        request: 7,
+                        name: "a-b".to_owned(),
+                        spec: "{}".to_owned(),
+                        dataset: Some(Digest::of(b"rows")),
+                        origin: Default::default(),
+                        hand_over: Some("[]".to_owned()),
+                    },
+                    StepOrigin::default(),
+                )],
+                cancelled: Vec::new(),
                 at,
             },
         ),
@@ -216,26 +238,28 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         ),
         (
             "train-longer",
-            Command::TrainLonger {
+            Command::ControlTrial {
                 trial,
-                epochs: 30,
+                action: TrialAction::TrainTo { epochs: 30 },
                 at,
             },
         ),
         (
             "lengthen-sweep",
-            Command::LengthenSweep {
+            Command::ControlSweep {
                 sweep,
-                limits: bonfire_domain::spec::Limits {
-                    epochs: Some(30),
-                    ..Default::default()
+                action: SweepAction::Extend {
+                    limits: bonfire_domain::spec::Limits {
+                        epochs: Some(30),
+                        ..Default::default()
+                    },
                 },
                 at,
             },
         ),
         (
             "fork-with-stages",
-            Command::ForkWithStages {
+            Command::Fork {
                 request: 5,
                 parent: trial,
                 step: 40,
@@ -337,7 +361,7 @@ fn submit_pipeline(earlier: SweepId, at: WallMs) -> Command {
         replaced: vec![earlier],
         candidates: vec![earlier, earlier],
     };
-    Command::SubmitPipeline {
+    Command::SubmitSteps {
         steps: vec![(step, origin)],
         cancelled: vec![earlier],
         at,

@@ -38,11 +38,12 @@ impl TestSweep {
             index: 0,
             sampler: spec.sampler().unwrap(),
         };
-        sweep.apply(Command::CreateSweep {
+        sweep.apply(Command::SubmitSweep {
             request: 1,
             name: "t-1".to_owned(),
             spec: spec.canonical(),
             dataset: None,
+            origin: Default::default(),
             at: AT,
         });
 
@@ -95,7 +96,7 @@ impl TestSweep {
         let metrics = metrics
             .iter()
             .map(|(name, value)| ((*name).to_owned(), *value));
-        self.apply(Command::TellMeasured {
+        self.apply(Command::Tell {
             id: first_attempt(number),
             report,
             metrics: metrics.collect(),
@@ -308,20 +309,6 @@ fn infeasible_trials_are_promoted_last() {
     );
     assert_eq!(scheduler.target(0), Some(1));
     sweep.check_restart();
-}
-
-#[test]
-fn snapshots_of_format_6_keep_the_metrics_of_trials() {
-    let mut sweep = TestSweep::new(SEARCH, 1);
-    sweep
-        .tell((0, None, 0.5, &[("ms", 1.0), ("mb", 1.0)]))
-        .unwrap();
-    let mut bytes = sweep.cluster.encode();
-    assert_eq!(bytes.pop(), Some(0), "no user actions are recorded");
-    bytes[..2].copy_from_slice(&6u16.to_le_bytes());
-    assert_eq!(Cluster::decode(&bytes).unwrap(), sweep.cluster);
-    bytes[..2].copy_from_slice(&5u16.to_le_bytes());
-    assert!(Cluster::decode(&bytes).is_err());
 }
 
 const SEVERAL: &str = "  objectives: [ { metric: loss }, { metric: ms, goal: minimize } ]\n  limit: { trials: 99 }\n  \

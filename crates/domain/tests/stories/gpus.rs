@@ -73,7 +73,7 @@ fn models_get_only_gpus_that_they_can_use() {
     check(&[usable("A"), modern], &bf16, "2");
     let emulated = "A has no bf16 in hardware; set train.precision to f16 or f32";
     check(&[usable("A")], &bf16, &waits(emulated));
-    let old = "its worker is an older version of bonfire; upgrade it";
+    let old = "its worker has not checked it";
     check(&[GpuSupport::default()], gpu, &waits(old));
 }
 

@@ -3,7 +3,6 @@
 use bonfire_domain::leader::Input;
 use bonfire_domain::messages::command::Command;
 use bonfire_domain::messages::order::{Listening, WorkerEvent, WorkerStatus};
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::{SlotId, SweepId, WorkerId, view};
 
@@ -220,11 +219,8 @@ fn members_get_all_addresses_when_all_are_ready() {
     assert_eq!(count_meets(2, 1, &[0, 1]), 0);
     let slot = story.cluster.trial(id.trial).unwrap().slot;
     assert_eq!(slot.map(|slot: SlotId| slot.worker), Some(WorkerId(1)));
-    let peers = format!(
-        r#"peers: [Peer {{ number: 0, address: "10.0.0.1:4000", capabilities: {0:?} }}, Peer {{ number: 1, address: "10.0.0.2:4000", capabilities: {0:?} }}]"#,
-        Capabilities::ALL
-    );
-    assert!(story.text.contains(&peers), "{}", story.text);
+    let peers = r#"peers: [Peer { number: 0, address: "10.0.0.1:4000" }, Peer { number: 1, address: "10.0.0.2:4000" }]"#;
+    assert!(story.text.contains(peers), "{}", story.text);
 }
 
 /// A model that trains on one to three workers. There are two with one slot each.
@@ -278,7 +274,14 @@ fn a_built_in_model_continues_with_the_remaining_members() {
     let at = story.time().wall;
     for worker in [1, 2] {
         let worker = WorkerId(worker);
-        story.apply(None, vec![Command::Lose { worker, at }]);
+        story.apply(
+            None,
+            vec![Command::Lose {
+                worker,
+                cause: LostCause::WorkerGone,
+                at,
+            }],
+        );
     }
 
     check(&story, "running", 1, 1);
@@ -400,7 +403,14 @@ fn a_trial_is_not_complete_if_its_first_member_is_lost_before_the_last_checkpoin
     let mut story = elastic();
     let worker = WorkerId(1);
     let at = story.time().wall;
-    story.apply(None, vec![Command::Lose { worker, at }]);
+    story.apply(
+        None,
+        vec![Command::Lose {
+            worker,
+            cause: LostCause::WorkerGone,
+            at,
+        }],
+    );
     end(&mut story, 2, 1, AttemptEnd::Reached);
     story.pass(1_000);
     check(&story, "running", 2, 1);
@@ -414,7 +424,14 @@ fn a_trial_continues_with_fewer_workers_after_an_edit() {
     assert!(refused.contains("pause the sweep"), "{refused}");
     let worker = WorkerId(2);
     let at = story.time().wall;
-    story.apply(None, vec![Command::Lose { worker, at }]);
+    story.apply(
+        None,
+        vec![Command::Lose {
+            worker,
+            cause: LostCause::WorkerGone,
+            at,
+        }],
+    );
     end(&mut story, 1, 0, AttemptEnd::Stopped);
     story.pass(1_000);
     check(&story, "pending", 1, 0);

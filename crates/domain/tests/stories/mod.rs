@@ -20,6 +20,7 @@ mod postponed;
 mod preempt;
 mod programs;
 mod story;
+mod upgrade;
 mod values;
 mod waiting;
 mod workers;
@@ -133,6 +134,7 @@ fn a_fork_is_not_compared_at_rungs() {
             parent: id(0),
             step: 1,
             parameters: parent.parameters,
+            epochs: None,
             at: WallMs(0),
         }],
     );
@@ -441,11 +443,12 @@ fn an_empty_answer_of_the_sampler_does_not_end_the_sweep() {
     let mut story = Story::new();
     story.join(1, 1);
     let spec = spec::check(noop(&SOBOL.replace("SCHEDULER", "none")).as_bytes(), &[]).unwrap();
-    let command = Command::CreateSweep {
+    let command = Command::SubmitSweep {
         request: 1,
         name: spec.name.clone(),
         spec: spec.canonical(),
         dataset: None,
+        origin: Default::default(),
         at: WallMs(0),
     };
     let effects = story.cluster.apply(LogIndex(1), command);

@@ -2,7 +2,6 @@
 
 mod copies;
 mod in_place;
-mod versions;
 
 use bonfire_domain::cluster::{Trial, TrialState};
 use bonfire_domain::leader::Input;

@@ -6,13 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bonfire_domain::cluster::{Sweep, SweepState, Trial, TrialState};
-use bonfire_domain::messages::command::{self, Command, SweepAction, TrialAction};
+use bonfire_domain::messages::command::{Command, SweepAction, TrialAction};
 use bonfire_domain::messages::order::WorkerEvent;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause, failed};
-use bonfire_domain::model::origin::Origin;
 use bonfire_domain::spec::{Limits, TrialValue};
 use bonfire_domain::view::{self, selector};
-use bonfire_domain::{Cluster, Digest, LogIndex, SweepId, WallMs, spec};
+use bonfire_domain::{Cluster, Digest, LogIndex, SweepId, WallMs};
 
 use super::edit::sweep;
 use super::programs::{join, program};
@@ -119,29 +118,6 @@ fn commands_say_why_checkpoints_are_gone() {
     }
 }
 
-#[test]
-fn versions_that_would_ignore_the_setting_can_read_neither_log_nor_snapshot() {
-    for (keep, formats) in [("all", (1, 7)), ("1", (2, 9))] {
-        let spec = spec::check(text(keep, 2, &[LOSS]).as_bytes(), &[]).unwrap();
-        let submit = Command::SubmitSweep {
-            request: 1,
-            name: "a".to_owned(),
-            spec: spec.canonical(),
-            dataset: None,
-            origin: Origin::default(),
-            at: WallMs(0),
-        };
-        let who = "ann".to_owned();
-        let command = Box::new(submit);
-        let commands = [Command::By { who, command }];
-        let entry = command::encode(&commands);
-        assert_eq!(command::decode(&entry).unwrap(), commands);
-        let mut cluster = Cluster::new();
-        cluster.apply(LogIndex(1), commands[0].clone());
-        assert_eq!((entry[0], cluster.encode()[0]), formats);
-    }
-}
-
 fn fork(story: &Story, number: u32, step: u64) -> Command {
     let sweep = sweep(story);
     Command::Fork {
@@ -149,6 +125,7 @@ fn fork(story: &Story, number: u32, step: u64) -> Command {
         parent: sweep.id_of(number),
         step,
         parameters: sweep.trial(number).unwrap().parameters.clone(),
+        epochs: None,
         at: story.time().wall,
     }
 }

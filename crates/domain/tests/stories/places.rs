@@ -6,7 +6,6 @@ use bonfire_domain::cluster::{SweepState, plan_edit};
 use bonfire_domain::leader::Input;
 use bonfire_domain::leader::placement::decide_starts;
 use bonfire_domain::messages::order::{WorkerEvent, WorkerStatus};
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::model::place::Place;
 use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
@@ -20,8 +19,6 @@ use super::story::{Story, worker_info};
 
 const GIB: u64 = 1 << 30;
 const MEMORY_GIB: u64 = 10;
-/// Workers from this number on are of an earlier release.
-const OLD: u64 = 9;
 
 /// A worker with four slots for the CPU. `gpus`: a letter for each; `L` has 80 GiB, and `s` 24 GiB.
 fn machine(number: u64, gpus: &str) -> WorkerInfo {
@@ -39,15 +36,7 @@ fn machine(number: u64, gpus: &str) -> WorkerInfo {
 }
 
 fn join(story: &mut Story, number: u64, gpus: &str) {
-    let info = machine(number, gpus);
-    story.join_as(info.clone(), None);
-    if number >= OLD {
-        story.lead(Input::Connected {
-            info,
-            capabilities: Capabilities::NONE,
-            status: WorkerStatus::default(),
-        });
-    }
+    story.join_as(machine(number, gpus), None);
 }
 
 fn fleet(machines: &[&str]) -> Story {
@@ -111,23 +100,18 @@ fn check_waits(found: &str, reason: &str) {
 }
 
 #[test]
-fn only_workers_of_this_release_get_gpus_that_are_not_adjacent() {
-    for number in [1, OLD] {
-        let mut story = Story::new();
-        join(&mut story, number, "LLL");
-        for _ in 0..3 {
-            submit(&mut story, "gpu: 1");
-        }
-        end(&mut story, SweepId(0));
-        end(&mut story, SweepId(2));
-        let found = submit(&mut story, "gpu: 2");
-        assert_eq!(found == "1.0 1.2", number == 1, "{found}");
-        assert_eq!(found.starts_with("waits"), number == OLD, "{found}");
-        assert_eq!(
-            Cluster::decode(&story.cluster.encode()).unwrap(),
-            story.cluster
-        );
+fn the_gpus_of_a_trial_need_not_be_adjacent() {
+    let mut story = fleet(&["LLL"]);
+    for _ in 0..3 {
+        submit(&mut story, "gpu: 1");
     }
+    end(&mut story, SweepId(0));
+    end(&mut story, SweepId(2));
+    assert_eq!(submit(&mut story, "gpu: 2"), "1.0 1.2");
+    assert_eq!(
+        Cluster::decode(&story.cluster.encode()).unwrap(),
+        story.cluster
+    );
 }
 
 #[test]
@@ -177,7 +161,6 @@ fn a_trial_waits_for_a_worker_that_is_away_instead_of_mixing_models() {
     "w2".clone_into(&mut info.name);
     let greeting = Input::Connected {
         info,
-        capabilities: Capabilities::ALL,
         status: WorkerStatus::default(),
     };
     let delayed = story.leader.step(story.time(), &story.cluster, greeting);
@@ -203,24 +186,21 @@ fn the_time_of_a_search_only_counts_while_a_trial_runs() {
 
 #[test]
 fn edited_limits_are_sent_again_with_each_heartbeat() {
-    for (number, orders) in [(1, 2), (OLD, 0)] {
-        let mut story = Story::new();
-        join(&mut story, number, "");
-        story.submit(&(job(0, "slots: 1") + "limits: { time: 1m }"));
-        let set = [("limits.time".to_owned(), "1h".to_owned())];
-        let edit = plan_edit(story.cluster.sweep(SweepId(0)).unwrap(), &set).unwrap();
-        let limits = Spec::from_canonical(&edit.spec).unwrap().limits;
-        let warning = story
-            .leader
-            .why_limits_stay(&story.cluster, SweepId(0), limits);
-        assert_eq!(warning.is_some(), number == OLD, "{warning:?}");
-        let command = edit.command(SweepId(0), String::new(), story.time().wall);
-        story.apply(None, vec![command]);
-        let worker = WorkerId(number);
-        let status = WorkerStatus::default();
-        story.lead(Input::Heartbeat { worker, status });
-        assert_eq!(story.text.matches("RaiseLimits").count(), orders);
-    }
+    let mut story = fleet(&[""]);
+    story.submit(&(job(0, "slots: 1") + "limits: { time: 1m }"));
+    let set = [("limits.time".to_owned(), "1h".to_owned())];
+    let edit = plan_edit(story.cluster.sweep(SweepId(0)).unwrap(), &set).unwrap();
+    let limits = Spec::from_canonical(&edit.spec).unwrap().limits;
+    let warning = story
+        .leader
+        .why_limits_stay(&story.cluster, SweepId(0), limits);
+    assert_eq!(warning, None);
+    let command = edit.command(SweepId(0), String::new(), story.time().wall);
+    story.apply(None, vec![command]);
+    let worker = WorkerId(1);
+    let status = WorkerStatus::default();
+    story.lead(Input::Heartbeat { worker, status });
+    assert_eq!(story.text.matches("RaiseLimits").count(), 2);
 }
 
 /// What a job asks for.
@@ -347,14 +327,7 @@ fn check_fleet(cluster: &Cluster, machines: &[&str], submitted: &[Wish], next: W
         fits(next, machines, &taken, None)
     };
     let spec: Spec = spec::check(job(0, &next.resources()).as_bytes(), &[]).unwrap();
-    let starts = decide_starts(
-        cluster,
-        |_| Capabilities::ALL,
-        &spec,
-        &load,
-        false,
-        |_| true,
-    );
+    let starts = decide_starts(cluster, &spec, &load, false, |_| true);
     assert_eq!(starts.is_ok(), expected, "{next:?}: {starts:?}");
 
     // All that are offered fit at once.

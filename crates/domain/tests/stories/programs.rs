@@ -6,6 +6,7 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::leader::Input;
 use bonfire_domain::messages::command::{Command, SweepAction};
 use bonfire_domain::messages::order::{FirstEpoch, GpuLoad, WorkerEvent, WorkerStatus};
+use bonfire_domain::model::fault::LostCause;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::placement::PROGRAMS;
 use bonfire_domain::{Digest, SweepId, WorkerId, spec, view};
@@ -212,7 +213,14 @@ fn a_program_starts_again_with_all_workers_that_are_left() {
     check_members(&story, 1, 3);
     let worker = WorkerId(3);
     let at = story.time().wall;
-    story.apply(None, vec![Command::Lose { worker, at }]);
+    story.apply(
+        None,
+        vec![Command::Lose {
+            worker,
+            cause: LostCause::WorkerGone,
+            at,
+        }],
+    );
     end_member(&mut story, 1, 0, AttemptEnd::Stopped);
     story.pass(1_000);
     check_members(&story, 1, 1);

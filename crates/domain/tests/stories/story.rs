@@ -8,7 +8,6 @@ use bonfire_domain::leader::{Action, Input, Time};
 use bonfire_domain::messages::command::{ClientReport, Command};
 use bonfire_domain::messages::effect::Effect;
 use bonfire_domain::messages::order::{Order, WorkerEvent, WorkerStatus};
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::checkpoint::Checkpoint;
 use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
@@ -159,11 +158,12 @@ impl Story {
     pub fn submit(&mut self, text: &str) {
         let spec = spec::check(text.as_bytes(), &[]).unwrap();
         self.write(&format!("submit {}", spec.name));
-        let command = Command::CreateSweep {
+        let command = Command::SubmitSweep {
             request: self.index + 1,
             name: spec.name.clone(),
             spec: spec.canonical(),
             dataset: None,
+            origin: Default::default(),
             at: self.time().wall,
         };
         self.apply(None, vec![command]);
@@ -190,11 +190,7 @@ impl Story {
         self.sequences.insert(WorkerId(number), 1);
         self.event(
             &format!("w{number} joins"),
-            Input::Connected {
-                info,
-                capabilities: Capabilities::ALL,
-                status,
-            },
+            Input::Connected { info, status },
         );
     }
 
@@ -277,6 +273,7 @@ impl Story {
                 ..self.current(number)
             },
             report,
+            metrics: Default::default(),
             at: self.time().wall,
         };
         self.index += 1;
@@ -333,10 +330,13 @@ fn describe(command: &Command) -> String {
         Command::CreateTrials {
             first, parameters, ..
         } => format!("CreateTrials {} from {first}", parameters.len()),
-        Command::StartAttempt { id, slot, .. } => format!(
-            "StartAttempt {}#{} on w{}.{}",
-            id.trial.number, id.attempt.0, slot.worker.0, slot.slot.0
-        ),
+        Command::StartAttempt { id, members, .. } if members.len() == 1 => {
+            let slot = members[0].first();
+            format!(
+                "StartAttempt {}#{} on w{}.{}",
+                id.trial.number, id.attempt.0, slot.worker.0, slot.slot.0
+            )
+        }
         Command::Promote { trial, .. } => format!("Promote {}", trial.number),
         Command::Exploit {
             trial,

@@ -324,11 +324,12 @@ fn lab() -> Story {
 
 fn submit_as(story: &mut Story, who: &str, resources: &str) {
     let text = program(&format!("resources: {{ {resources} }}"));
-    let command = Box::new(Command::CreateSweep {
+    let command = Box::new(Command::SubmitSweep {
         request: story.index + 1,
         name: format!("{who}-{}", story.index),
         spec: spec::check(text.as_bytes(), &[]).unwrap().canonical(),
         dataset: None,
+        origin: Default::default(),
         at: story.time().wall,
     });
     let who = who.to_owned();

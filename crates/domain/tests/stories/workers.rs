@@ -294,7 +294,14 @@ fn events_are_accepted_after_a_worker_joined_with_an_old_heartbeat() {
     story.observe(1, 0, 1, 1.0);
     let worker = WorkerId(1);
     let at = story.time().wall;
-    story.apply(None, vec![Command::Lose { worker, at }]);
+    story.apply(
+        None,
+        vec![Command::Lose {
+            worker,
+            cause: LostCause::WorkerGone,
+            at,
+        }],
+    );
     for first_unacknowledged in [1, 2] {
         let status = WorkerStatus {
             first_unacknowledged,
@@ -334,7 +341,14 @@ fn a_trial_continues_in_its_numerics_class_if_possible() {
     story.end(1, 0, failed());
     let worker = WorkerId(1);
     let at = story.time().wall;
-    story.apply(None, vec![Command::Lose { worker, at }]);
+    story.apply(
+        None,
+        vec![Command::Lose {
+            worker,
+            cause: LostCause::WorkerGone,
+            at,
+        }],
+    );
     story.pass(1_000);
     let slot = trial(&story).slot.unwrap();
     assert_eq!((slot.worker, trial(&story).exact), (WorkerId(3), true));
@@ -343,7 +357,14 @@ fn a_trial_continues_in_its_numerics_class_if_possible() {
     let (mut story, other) = started();
     story.join_as(other, None);
     let at = story.time().wall;
-    story.apply(None, vec![Command::Lose { worker, at }]);
+    story.apply(
+        None,
+        vec![Command::Lose {
+            worker,
+            cause: LostCause::WorkerGone,
+            at,
+        }],
+    );
     story.pass(1_000);
     let slot = trial(&story).slot.unwrap();
     assert_eq!((slot.worker, trial(&story).exact), (WorkerId(2), false));

@@ -2,7 +2,7 @@
 //!
 //! A step has hundreds of parallel loops, and many are shorter than the time to wake a thread. So
 //! the training thread is itself a member of a rayon pool, and the other members, the helpers, poll
-//! for work. Loops in burn and forust use the same pool.
+//! for work. Loops in burn use the same pool.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::VecDeque;

@@ -95,14 +95,12 @@ impl ShardGradient {
 }
 
 /// Sums the changes of local updates over a group; `None` if nobody has any. Each member unpacks
-/// and adds one slice of all changes, and sends the result to the others. So it sends about two
-/// bytes for each parameter, however many members there are.
+/// and adds one slice of all changes, and sends the rounded result to the others. So it sends
+/// about two bytes for each parameter, however many members there are.
 ///
 /// - `parameters`, `length`: the number of trainable parameters, and of all values including batch
 ///   statistics.
 /// - `changes`: this member's shards, each with the result of [`ShardGradient::into_int8_sums`].
-/// - `rounds_sum`: whether the result is rounded, and sent with one byte for each parameter instead
-///   of four.
 ///
 /// # Errors
 /// The connection to another member has failed.
@@ -113,7 +111,6 @@ pub fn all_reduce_int8(
     parameters: usize,
     length: usize,
     changes: Vec<(u32, Sums)>,
-    rounds_sum: bool,
 ) -> Result<Option<ShardGradient>, GroupError> {
     let members = group.size();
     let rank = group.rank();
@@ -121,12 +118,9 @@ pub fn all_reduce_int8(
     let start = |member: usize| parameters.min(units * member / members * SLICE_UNIT);
 
     // The statistics follow the parameters, so they belong to the last member.
-    let slices = |words: fn(usize) -> usize| -> Vec<Range<usize>> {
-        let statistics = |member| (length - parameters) * usize::from(member == members);
-        let first = |member| words(start(member)) + statistics(member);
-        (0..members).map(|i| first(i)..first(i + 1)).collect()
-    };
-    let packed = slices(ShardGradient::int8_length);
+    let statistics = |member| (length - parameters) * usize::from(member == members);
+    let first = |member| ShardGradient::int8_length(start(member)) + statistics(member);
+    let packed: Vec<Range<usize>> = (0..members).map(|i| first(i)..first(i + 1)).collect();
     let changes = changes
         .into_iter()
         .map(|(shard, sums)| (shard..shard + 1, sums));
@@ -140,20 +134,11 @@ pub fn all_reduce_int8(
         return Ok(None);
     };
 
-    let (mut sums, slices) = if rounds_sum {
-        round(&mut slice.sum);
-        (slice.into_int8_sums(), packed)
-    } else {
-        (slice.into_sums(), slices(|values| values))
-    };
-
-    let lengths: Vec<usize> = slices.iter().map(Range::len).collect();
+    round(&mut slice.sum);
+    let mut sums = slice.into_int8_sums();
+    let lengths: Vec<usize> = packed.iter().map(Range::len).collect();
     sums.values = group.all_gather_slices(tag, &sums.values, &lengths)?;
-    Ok(Some(if rounds_sum {
-        ShardGradient::from_int8_sums(sums, parameters)
-    } else {
-        ShardGradient::from_sums(sums, parameters)
-    }))
+    Ok(Some(ShardGradient::from_int8_sums(sums, parameters)))
 }
 
 #[cfg(test)]

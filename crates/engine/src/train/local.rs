@@ -162,7 +162,7 @@ impl<T: InnerTrainer> GradientTrainer for LocalTrainer<T> {
         reduced.check(step, self.info())?;
         // A group has already rounded the sum, and then this changes nothing.
         let mut changes = Cow::Borrowed(&reduced.sum);
-        if self.config.rounds_sum && sum_of_squares(&changes).is_finite() {
+        if self.config.codec == Codec::Int8 && sum_of_squares(&changes).is_finite() {
             int8::round(changes.to_mut());
         }
         let change_norm = sum_of_squares(&changes).sqrt() / reduced.weight;

@@ -274,12 +274,17 @@ pub trait RoundTrainer: Trainer {
 
     /// Sets the training rows. Must be called before the first round, and after [`Trainer::load`].
     ///
-    /// - `rows`: from this trainer, or from another one with the same prepared rows and the same
-    ///   [`Spec::tree_method`].
+    /// - `rows`: from this trainer, or from another one with the same prepared rows.
+    /// - `batches`: the same rows. They are only read if the loaded trees were grown from other
+    ///   bins.
     ///
     /// # Errors
     /// [`TrainError::Saved`] if the loaded trees were grown on other rows.
-    fn use_rows(&mut self, rows: BinnedRows) -> Result<(), TrainError>;
+    fn use_rows(
+        &mut self,
+        rows: BinnedRows,
+        batches: &mut dyn Iterator<Item = Batch>,
+    ) -> Result<(), TrainError>;
 
     /// Trains a round. The report describes the model before it.
     ///

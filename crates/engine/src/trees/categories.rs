@@ -8,15 +8,12 @@
 
 use std::cmp::Reverse;
 
-use bonfire_spec::spec::FEW_CATEGORIES;
-
 use super::bins::{BINS_MAX, Bins};
 
-/// Each of [`FEW_CATEGORIES`] has a bin, and they have no codes. Of more, those with this many rows
-/// have a bin, up to a limit.
-pub(super) const CATEGORY_ROWS_MIN: usize = 10;
-/// With `train.small_categories`, this many rows are enough.
-const SMALL_CATEGORY_ROWS_MIN: usize = 3;
+/// If a column has at most this many categories, each has a bin, and they have no codes.
+pub(super) const FEW_CATEGORIES: usize = 16;
+/// Of more categories, those with this many rows have a bin, up to a limit.
+const CATEGORY_ROWS_MIN: usize = 3;
 const BINNED_CATEGORIES_MAX: usize = 8 * BINS_MAX;
 const FOLDS: usize = 5;
 /// Categories count as different if they differ by this many standard deviations more than they
@@ -54,13 +51,9 @@ impl Categories {
     }
 
     /// The frequent categories in groups, as many as there are bins, with the bin of each row.
-    ///
-    /// - `has_small_categories`: see [`bonfire_spec::spec::TreeMethod::SmallCategories`].
-    pub fn bins(&self, has_small_categories: bool) -> Vec<(Bins, Vec<u8>)> {
+    pub fn bins(&self) -> Vec<(Bins, Vec<u8>)> {
         let rows_min = if self.count() <= FEW_CATEGORIES {
             1
-        } else if has_small_categories {
-            SMALL_CATEGORY_ROWS_MIN
         } else {
             CATEGORY_ROWS_MIN
         };

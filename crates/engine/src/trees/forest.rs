@@ -117,7 +117,7 @@ impl Forest {
             ),
         ];
 
-        // Earlier versions do not know these, and refuse a file that has them.
+        // A file without these has only one-hot codes, and only splits at thresholds.
         if codes().any(|code| !code.is_one_hot) {
             let one_hot = codes().map(|code| code.is_one_hot.into());
             vectors.push(("codes.is_one_hot", Dtype::BOOL, one_hot.collect()));

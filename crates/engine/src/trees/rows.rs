@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use bonfire_spec::dataset::Encoding;
-use bonfire_spec::spec::{TreeMethod, TreesSpec};
+use bonfire_spec::spec::TreesSpec;
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 use rayon::prelude::*;
 
 use super::forest::Forest;
 use super::grow::{Sample, grow};
+use super::loss;
 use super::table::{Features, Input, Table};
 use super::tree::{Code, Tree};
-use super::{forust, loss};
 use crate::error::{SavedError, TrainError};
 use crate::metrics::loss_function::LossFunction;
 use crate::numbers::flat::sum_of_squares;
@@ -19,8 +19,8 @@ use crate::numbers::random::Random;
 use crate::numbers::shapes::{check_length, feature_ranges};
 use crate::numbers::threads::threads;
 
-/// The training rows of trees, sorted into bins. They depend only on the prepared rows and on the
-/// way to grow trees, so trials with other settings of the model or the loss can share them.
+/// The training rows of trees, sorted into bins. They depend only on the prepared rows, so trials
+/// with other settings of the model or the loss can share them.
 pub(super) struct AllRows {
     pub(super) count: usize,
     /// See [`Batch::marks`].
@@ -29,12 +29,7 @@ pub(super) struct AllRows {
     /// See [`Batch::weights`].
     pub(super) weights: Vec<f32>,
     codes: Vec<Code>,
-    bins: Binned,
-}
-
-enum Binned {
-    Own(Table),
-    Forust(Box<forust::ForustRows>),
+    table: Table,
 }
 
 /// The training rows of one model.
@@ -52,55 +47,54 @@ impl AllRows {
     pub(super) fn read(
         width: usize,
         loss: &LossFunction,
-        method: TreeMethod,
         encodings: &[Encoding],
         batches: &mut dyn Iterator<Item = Batch>,
     ) -> Result<AllRows, TrainError> {
         let learned = loss::learned_outputs(loss);
         let mut inputs = empty_inputs(encodings, width);
-        let mut for_forust = (method == TreeMethod::Forust)
-            .then(|| forust::ColumnCollector::new(encodings, width, loss));
         let Batch {
             target,
             rows: count,
             marks,
             weights,
             ..
-        } = read_all(batches, loss, width, |values| match &mut for_forust {
-            Some(reader) => reader.add(values),
-            None => {
-                for (index, input) in inputs.iter_mut().enumerate() {
-                    input
-                        .values
-                        .extend(values.chunks_exact(width).map(|row| row[index]));
-                }
+        } = read_all(batches, loss, width, |values| {
+            for (index, input) in inputs.iter_mut().enumerate() {
+                input
+                    .values
+                    .extend(values.chunks_exact(width).map(|row| row[index]));
             }
         })?;
 
         let wanted = |row, output| loss::wanted(&target, row, output);
-        let (bins, codes) = if let Some(reader) = for_forust {
-            let (rows, codes) = reader.finish(count, &learned, wanted)?;
-            (Binned::Forust(Box::new(rows)), codes)
-        } else {
-            let features = Features::new(inputs, &learned, wanted);
-            let codes = features.codes.clone();
-            let table = features.into_table(count, method == TreeMethod::SmallCategories);
-            (Binned::Own(table), codes)
-        };
-
+        let features = Features::new(inputs, &learned, wanted);
         Ok(AllRows {
             count,
             marks,
             target,
             weights,
-            codes,
-            bins,
+            codes: features.codes.clone(),
+            table: features.into_table(count),
         })
+    }
+
+    /// The outputs of a forest for these rows. `None` if it was grown from other bins.
+    fn scores(&self, forest: &Forest) -> Option<Vec<f32>> {
+        if forest.codes != self.codes {
+            return None;
+        }
+        let mut scores = forest.base.repeat(self.count);
+        for tree in &forest.trees {
+            self.table.add_tree(tree, forest.base.len(), &mut scores)?;
+        }
+        Some(scores)
     }
 }
 
 impl Rows {
     /// A forest without trees gets its base scores and its codes from these rows.
+    ///
+    /// - `batches`: the same rows, for a forest that was grown from other bins.
     ///
     /// # Errors
     /// The forest was grown on other rows.
@@ -108,22 +102,21 @@ impl Rows {
         binned: Arc<AllRows>,
         forest: &mut Forest,
         loss: &LossFunction,
-    ) -> Result<Rows, SavedError> {
+        batches: &mut dyn Iterator<Item = Batch>,
+    ) -> Result<Rows, TrainError> {
         if forest.trees.is_empty() {
             forest.base = loss::base_scores(loss, &binned.target, &binned.weights);
             forest.codes.clone_from(&binned.codes);
         }
-        let mut scores = forest.base.repeat(binned.count);
-        for tree in &forest.trees {
-            match &binned.bins {
-                Binned::Own(table) => table
-                    .add_tree(tree, loss.outputs(), &mut scores)
-                    .ok_or(SavedError::Trees)?,
-                Binned::Forust(rows) => rows.add_tree(tree, 0..binned.count, &mut scores),
-            }
-        }
-        if matches!(binned.bins, Binned::Own(_)) && forest.codes != binned.codes {
-            return Err(SavedError::Trees);
+
+        let scores = match binned.scores(forest) {
+            Some(scores) => scores,
+            // New trees would ask for codes that this forest does not have.
+            None if !binned.codes.is_empty() => return Err(SavedError::Trees.into()),
+            None => scores_of_batches(forest, batches)?,
+        };
+        if scores.len() != binned.count * loss.outputs() {
+            return Err(SavedError::Trees.into());
         }
         Ok(Rows { binned, scores })
     }
@@ -158,61 +151,51 @@ impl Rows {
             (first, second)
         };
 
+        let of_output = |output: usize| {
+            let (first, second) = derivatives(output);
+            let features = &features(output, all.table.sources);
+            let sample = Sample {
+                rows,
+                other_rows,
+                features,
+            };
+            (
+                grow(&all.table, settings, &sample, &first, &second, output),
+                sum_of_squares(&first),
+            )
+        };
+        let grown: Vec<_> = if learned.len() > 1 && threads() > 1 {
+            learned.into_par_iter().map(of_output).collect()
+        } else {
+            learned.map(of_output).collect()
+        };
+
         let mut trees = Vec::new();
         let mut squares = 0.0;
-        match &all.bins {
-            Binned::Own(table) => {
-                let of_output = |output: usize| {
-                    let (first, second) = derivatives(output);
-                    let features = &features(output, table.sources);
-                    let sample = Sample {
-                        rows,
-                        other_rows,
-                        features,
-                    };
-                    (
-                        grow(table, settings, &sample, &first, &second, output),
-                        sum_of_squares(&first),
-                    )
-                };
-                let grown: Vec<_> = if learned.len() > 1 && threads() > 1 {
-                    learned.into_par_iter().map(of_output).collect()
-                } else {
-                    learned.map(of_output).collect()
-                };
-                for ((tree, leaves), of_tree) in grown {
-                    let scores = self.scores.chunks_exact_mut(loss.outputs());
-                    scores
-                        .zip(leaves)
-                        .for_each(|(scores, leaf)| scores[tree.output] += leaf);
-                    trees.push(tree);
-                    squares += of_tree;
-                }
-            }
-            Binned::Forust(binned) => {
-                for output in learned {
-                    let (first, second) = derivatives(output);
-                    let features = &features(output, binned.features());
-                    let sample = Sample {
-                        rows,
-                        other_rows,
-                        features,
-                    };
-                    trees.push(binned.grow(
-                        settings,
-                        &sample,
-                        &first,
-                        &second,
-                        output,
-                        &mut self.scores,
-                    ));
-                    squares += sum_of_squares(&first);
-                }
-            }
+        for ((tree, leaves), of_tree) in grown {
+            let scores = self.scores.chunks_exact_mut(loss.outputs());
+            scores
+                .zip(leaves)
+                .for_each(|(scores, leaf)| scores[tree.output] += leaf);
+            trees.push(tree);
+            squares += of_tree;
         }
-
         (trees, squares)
     }
+}
+
+/// The outputs of a forest, as a prediction computes them.
+fn scores_of_batches(
+    forest: &Forest,
+    batches: &mut dyn Iterator<Item = Batch>,
+) -> Result<Vec<f32>, TrainError> {
+    let mut all = Vec::new();
+    for batch in batches {
+        let mut scores = forest.base.repeat(batch.rows);
+        forest.add_trees(0, values_of(&batch, forest.inputs)?, &mut scores);
+        all.extend(scores);
+    }
+    Ok(all)
 }
 
 fn empty_inputs(encodings: &[Encoding], width: usize) -> Vec<Input> {

@@ -2,14 +2,14 @@
 
 use std::ops::{Add, Sub};
 
-use bonfire_spec::spec::FEW_CATEGORIES;
-
 use super::bins::Bins;
-use super::categories::{CATEGORY_ROWS_MIN, DEVIATIONS_MIN};
+use super::categories::DEVIATIONS_MIN;
 use super::table::Column;
 
 /// A category's mean gradient is as if it had this many further rows without one.
 const SMOOTHING_ROWS: f64 = 10.0;
+/// A category with fewer rows in a node is small.
+const FREQUENT_ROWS_MIN: f64 = 10.0;
 /// A split by a set of categories leaves about this many rows on each side.
 const SET_ROWS_MIN: f64 = 60.0;
 /// What the best division of categories gains by chance for each of them, in units of
@@ -146,8 +146,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Tries each category alone, unless there are many and only frequent ones count. Then sorts
-    /// the categories by their mean gradient, and divides that list.
+    /// Tries each category alone. Then sorts the categories by their mean gradient, and divides
+    /// that list.
     ///
     /// Source: Fisher 1958, <https://doi.org/10.1080/01621459.1958.10501479>.
     fn try_categories(&mut self, index: usize, column: &Column, histogram: &[Sums]) {
@@ -176,26 +176,20 @@ impl<'a> Search<'a> {
         };
 
         let with_rows = || bins().filter(|(sums, _)| sums.hessian > 0.0);
-        let has_small = column.many_categories > 0;
-        if has_small || bins().len() <= FEW_CATEGORIES {
-            // The best of n categories gains up to 2 ln n by chance. Nothing is subtracted for a
-            // few.
-            let penalty = 2.0 * libm::log(column.many_categories.max(1) as f64) * noise;
-            with_rows().for_each(|(_, bin)| try_list(&[(0.0, bin)], penalty, 0.0));
-        }
+        // The best of n categories gains up to 2 ln n by chance. Nothing is subtracted for a few.
+        let penalty = 2.0 * libm::log(column.many_categories.max(1) as f64) * noise;
+        with_rows().for_each(|(_, bin)| try_list(&[(0.0, bin)], penalty, 0.0));
 
         let mut try_both_ends = |mut sorted: Vec<(f64, u8)>, penalty: f64, weight_min: f64| {
             try_list(&sorted, penalty, weight_min);
             sorted.reverse();
             try_list(&sorted, penalty, weight_min);
         };
-        let is_frequent =
-            |bin: u8| histogram[usize::from(bin)].hessian >= CATEGORY_ROWS_MIN as f64 * row;
+        let is_frequent = |bin: u8| histogram[usize::from(bin)].hessian >= FREQUENT_ROWS_MIN * row;
         let key = |sums: &Sums| {
             (sums.gradient - mean * sums.hessian) / (sums.hessian + SMOOTHING_ROWS * row)
         };
-        let listed = with_rows().filter(|(_, bin)| has_small || is_frequent(*bin));
-        let mut sorted: Vec<(f64, u8)> = listed.map(|(sums, bin)| (key(sums), bin)).collect();
+        let mut sorted: Vec<(f64, u8)> = with_rows().map(|(sums, bin)| (key(sums), bin)).collect();
         sorted.sort_by(|a, b| a.0.total_cmp(&b.0));
 
         let frequent: Vec<_> = sorted
@@ -204,17 +198,13 @@ impl<'a> Search<'a> {
             .filter(|(_, bin)| is_frequent(*bin))
             .collect();
 
-        // That some categories differ does not show that all of them do. With small categories, the
-        // next test finds large differences.
-        let doubtful = if column.has_target_encoding && !has_small {
-            0
-        } else {
-            frequent.len().saturating_sub(FREE_CATEGORIES)
-        };
+        // That some categories differ does not show that all of them do. The next test finds large
+        // differences.
+        let doubtful = frequent.len().saturating_sub(FREE_CATEGORIES);
         let penalty = CHANCE_GAIN * noise * doubtful as f64;
         try_both_ends(frequent, penalty, SET_ROWS_MIN * row);
 
-        if has_small {
+        if column.many_categories > 0 {
             // Small categories fit any noise, so a set with them must gain clearly more than by
             // chance. That gain has a standard deviation of about the square root of their number.
             let count = sorted.len() as f64;

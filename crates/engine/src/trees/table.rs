@@ -1,10 +1,9 @@
 //! The training rows of trees, sorted into bins.
 
-use bonfire_spec::spec::FEW_CATEGORIES;
 use rayon::prelude::*;
 
 use super::bins::{self, Bins};
-use super::categories::Categories;
+use super::categories::{Categories, FEW_CATEGORIES};
 use super::tree::{Code, Node, Tree};
 
 /// The bins of this many columns are stored together. Their histograms fit into the first-level
@@ -37,10 +36,8 @@ pub(super) struct Column {
     pub source: usize,
     /// For a code, the output whose trees use it.
     pub output: Option<usize>,
-    /// Whether its source has a target encoding (a code), which shows that its categories differ.
-    pub has_target_encoding: bool,
-    /// The number of categories with a bin in all columns of its source, if they are many and may
-    /// be small. Otherwise 0.
+    /// The number of categories with a bin in all columns of its source, if they are many.
+    /// Otherwise 0.
     pub many_categories: usize,
     pub bins: Bins,
 }
@@ -135,29 +132,25 @@ impl Features {
         features
     }
 
-    /// - `has_small_categories`: see [`bonfire_spec::spec::TreeMethod::SmallCategories`].
-    pub fn into_table(self, rows: usize, has_small_categories: bool) -> Table {
+    pub fn into_table(self, rows: usize) -> Table {
         let inputs = self.categories.len();
         let of_feature = |(feature, values): (usize, Vec<f32>)| {
             let categories = self.categories.get(feature).and_then(Option::as_ref);
             let found = match categories {
-                Some(categories) => categories.bins(has_small_categories),
+                Some(categories) => categories.bins(),
                 None => bins::of_numbers(&values).into_iter().collect::<Vec<_>>(),
             };
             let binned: usize = found.iter().map(|(bins, _)| bins.count() - 1).sum();
-            let is_many =
-                has_small_categories && categories.is_some_and(|all| all.count() > FEW_CATEGORIES);
+            let is_many = categories.is_some_and(|all| all.count() > FEW_CATEGORIES);
             let code = feature.checked_sub(inputs);
             let column = |(bins, of_rows)| {
                 let source = code.map_or(feature, |code| self.codes[code].first_input);
                 let output = code.map(|code| self.outputs[code]);
-                let has_target_encoding = self.codes.iter().any(|code| code.first_input == source);
                 (
                     Column {
                         feature,
                         source,
                         output,
-                        has_target_encoding,
                         many_categories: if is_many { binned } else { 0 },
                         bins,
                     },

@@ -168,24 +168,3 @@ pub(super) fn link_or_copy(from: &Path, to: &Path, is_copy: bool) -> io::Result<
     }
     Ok(())
 }
-
-/// Creates an archive that stores the full content of each file, and follows symbolic links.
-pub fn new_archive<W: io::Write>(to: W) -> tar::Builder<W> {
-    let mut archive = tar::Builder::new(to);
-    archive.follow_symlinks(true);
-    // Otherwise a file without blocks counts as one hole. Some file systems keep small files in the
-    // inode, or count blocks late.
-    archive.sparse(false);
-    archive
-}
-
-/// Adds a file or folder under its own name.
-pub fn append(archive: &mut tar::Builder<impl io::Write>, path: &Path) -> io::Result<()> {
-    let name = path.file_name();
-    let name = name.ok_or_else(|| io::Error::other("it has no name"))?;
-    if fs::metadata(path)?.is_dir() {
-        archive.append_dir_all(name, path)
-    } else {
-        archive.append_path_with_name(path, name)
-    }
-}

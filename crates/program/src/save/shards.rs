@@ -2,17 +2,15 @@
 //! checkpoint.
 //!
 //! What each process saves in its n-th call belongs to the n-th checkpoint. Each worker uploads its
-//! files, and the first worker reports the checkpoint. If one of the workers cannot do that, the
-//! first worker collects all files.
+//! files, and the first worker reports the checkpoint.
 
 mod leftovers;
-mod offer;
 mod upload;
 mod waiting;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
@@ -24,15 +22,12 @@ use bonfire_runtime::executor::outbox::Outbox;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::{BlobSocket, ExecutorMessage};
 
-use self::offer::{AgreedTransfer, TransferOffer, agree};
 use self::waiting::{CheckpointWriteQueue, QueuedCheckpointKey};
-use super::checkpoint::{PendingCheckpoint, append, new_archive};
+use super::checkpoint::PendingCheckpoint;
 use crate::folder::{BESIDE, copy};
 use crate::report::metrics::CheckpointShard;
 
-/// Maximum number of bytes that a worker sends at once.
-const PIECE_BYTES: usize = 4 << 20;
-/// Number of message tags for a checkpoint. No checkpoint has that many pieces.
+/// Number of message tags for a checkpoint. No checkpoint has that many messages.
 const TAGS_PER_CHECKPOINT: u64 = 1 << 32;
 
 /// A task for the writer thread, such as writing a checkpoint.
@@ -65,8 +60,7 @@ pub struct CheckpointWriter {
 }
 
 impl CheckpointWriter {
-    /// `group`: the other workers of the program. `socket`: for uploads. `all_upload`: the leader
-    /// has said that all workers can upload.
+    /// `group`: the other workers of the program. `socket`: for uploads.
     ///
     /// # Errors
     /// No thread can be started.
@@ -75,15 +69,10 @@ impl CheckpointWriter {
         folder: PathBuf,
         group: Option<Group>,
         socket: Option<BlobSocket>,
-        all_upload: bool,
     ) -> io::Result<CheckpointWriter> {
         let workers = group.as_ref().map_or(1, Group::size) as u64;
         let peers = match group {
-            Some(group) => PeerWorkers::Connected {
-                group,
-                socket,
-                all_upload,
-            },
+            Some(group) => PeerWorkers::Connected { group, socket },
             None => PeerWorkers::None,
         };
         let (sender, receiver) = channel();
@@ -219,8 +208,6 @@ enum PeerWorkers {
     Connected {
         group: Group,
         socket: Option<BlobSocket>,
-        /// Whether all workers are known to upload their own files.
-        all_upload: bool,
     },
     /// Sending or receiving has failed.
     Lost,
@@ -244,73 +231,24 @@ pub fn delete(path: &Path) {
     let _ = fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
 }
 
-/// The result of gathering all workers' files for a shared checkpoint: received archives, or the
-/// digests of uploads.
-enum GatheredShards {
-    /// On the first worker, the archives of the other workers. `None` if a process could not save
-    /// its files.
-    Archives(Option<Vec<PathBuf>>),
-    Uploaded(io::Result<upload::UploadedShards>),
-}
-
-/// # Errors
-/// The other workers cannot be reached.
-fn gather(
-    peers: &mut PeerWorkers,
-    files: &LocalShardFiles,
-    waiting: &CheckpointWriteQueue,
-) -> io::Result<GatheredShards> {
-    match peers {
-        PeerWorkers::None => Ok(GatheredShards::Archives(files.is_complete.then(Vec::new))),
-        PeerWorkers::Lost => Err(io::Error::other("the other workers cannot be reached")),
-        PeerWorkers::Connected {
-            group,
-            socket,
-            all_upload,
-        } => {
-            let tag = files.checkpoint_number * TAGS_PER_CHECKPOINT;
-            let archive = (!*all_upload).then(|| pack(group, files)).transpose()?;
-            let offer = match &archive {
-                None => TransferOffer::Upload,
-                Some(_) if !files.is_complete => TransferOffer::Incomplete,
-                Some(archive) => TransferOffer::Archive(archive.metadata()?.len()),
-            };
-            let offers = group
-                .all_gather(tag, &[offer.encode()])
-                .map_err(group_error)?;
-            match (agree(&offers.concat()), archive) {
-                (AgreedTransfer::Nothing, _) => Ok(GatheredShards::Archives(None)),
-                (AgreedTransfer::Archives(sizes), Some(archive)) => {
-                    let archives = gather_archives(group, files, archive, &sizes, tag)?;
-                    Ok(GatheredShards::Archives(Some(archives)))
-                }
-                _ => {
-                    *all_upload = true;
-                    let socket = socket
-                        .as_ref()
-                        .ok_or_else(|| io::Error::other("this worker cannot upload"))?;
-                    leftovers::remove(group, tag, &files.folder, &waiting.spool)?;
-                    let tag = tag + leftovers::TAGS;
-                    upload::upload(group, socket, files, waiting, tag).map(GatheredShards::Uploaded)
-                }
-            }
-        }
-    }
-}
-
 /// Contributes the files of this worker. On the first worker, writes the checkpoint.
 fn write(
     peers: &mut PeerWorkers,
     files: LocalShardFiles,
     waiting: &CheckpointWriteQueue,
 ) -> io::Result<()> {
-    let archives = match gather(peers, &files, waiting) {
-        Ok(GatheredShards::Archives(archives)) => archives,
-        Ok(GatheredShards::Uploaded(uploaded)) => {
+    let shared = match peers {
+        PeerWorkers::None => return write_alone(files),
+        PeerWorkers::Connected { group, socket } => share(group, socket.as_ref(), &files, waiting),
+        PeerWorkers::Lost => Err(io::Error::other("the other workers cannot be reached")),
+    };
+
+    match shared {
+        Ok(uploaded) => {
             let uploaded = uploaded?;
-            return files.pending.map_or(Ok(()), |pending| {
+            files.pending.map_or(Ok(()), |pending| {
                 pending.report_uploaded(uploaded.saved, uploaded.beside)
-            });
+            })
         }
         Err(error) => {
             // Closes the connections, so that the other workers do not wait.
@@ -319,17 +257,15 @@ fn write(
                 let note = lost_checkpoint(files.epoch, &error);
                 waiting.outbox.send(&ExecutorMessage::PartLost(note));
             }
-            return Err(error);
+            Err(error)
         }
-    };
+    }
+}
 
-    let archives =
-        archives.ok_or_else(|| io::Error::other("a process could not save its files"))?;
-    for path in archives {
-        let unpacked = path.with_extension("unpacked");
-        tar::Archive::new(File::open(&path)?).unpack(&unpacked)?;
-        fs::remove_file(&path)?;
-        merge(&unpacked, &files.folder)?;
+/// Writes a checkpoint whose processes all run on this worker.
+fn write_alone(files: LocalShardFiles) -> io::Result<()> {
+    if !files.is_complete {
+        return Err(io::Error::other("a process could not save its files"));
     }
 
     if let Some(pending) = files.pending {
@@ -339,8 +275,23 @@ fn write(
         paths.sort();
         pending.write(paths, Some(&files.folder.join(BESIDE)))?;
     }
-
     Ok(())
+}
+
+/// Uploads the files of this worker, while the other workers upload theirs.
+///
+/// # Errors
+/// As [`upload::upload`].
+fn share(
+    group: &mut Group,
+    socket: Option<&BlobSocket>,
+    files: &LocalShardFiles,
+    waiting: &CheckpointWriteQueue,
+) -> io::Result<io::Result<upload::UploadedShards>> {
+    let socket = socket.ok_or_else(|| io::Error::other("this worker cannot upload"))?;
+    let tag = files.checkpoint_number * TAGS_PER_CHECKPOINT;
+    leftovers::remove(group, tag, &files.folder, &waiting.spool)?;
+    upload::upload(group, socket, files, waiting, tag + leftovers::TAGS)
 }
 
 /// Adds the likely reasons to an error of the connections.
@@ -350,81 +301,6 @@ fn group_error(error: GroupError) -> io::Error {
         error => format!("{error}; it has ended, or did not call save(..., shard=True)"),
     };
     io::Error::other(text)
-}
-
-/// Packs the files of this worker into an archive. The archive is empty on the first worker, and if
-/// files are missing.
-fn pack(group: &Group, files: &LocalShardFiles) -> io::Result<File> {
-    let is_first = group.rank() == 0;
-    let archive = files.folder.with_extension("tar");
-    let mut file = File::options()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .open(&archive)?;
-    // The file exists until it is closed.
-    fs::remove_file(&archive)?;
-    if !is_first && files.is_complete {
-        let mut writer = new_archive(&file);
-        for entry in fs::read_dir(&files.folder)? {
-            append(&mut writer, &entry?.path())?;
-        }
-        writer.finish()?;
-        drop(writer);
-        file.rewind()?;
-    }
-    Ok(file)
-}
-
-/// Sends the archive of this worker to the first worker. On the first worker, returns the archives
-/// of the other workers.
-///
-/// - `sizes`: the size of each worker's archive.
-fn gather_archives(
-    group: &mut Group,
-    files: &LocalShardFiles,
-    mut file: File,
-    sizes: &[u64],
-    tag: u64,
-) -> io::Result<Vec<PathBuf>> {
-    let is_first = group.rank() == 0;
-    let size = file.metadata()?.len();
-    let largest = sizes.iter().copied().max().unwrap_or(0);
-    let mut archives = Vec::new();
-    for member in 1..sizes.len() {
-        let path = files.folder.with_extension(member.to_string());
-        archives.extend(is_first.then(|| File::create(&path).map(|file| (path, file))));
-    }
-
-    let mut archives: Vec<(PathBuf, File)> = archives.into_iter().collect::<io::Result<_>>()?;
-    let mut words = vec![0f32; PIECE_BYTES / size_of::<f32>()];
-    for piece in 0..largest.div_ceil(PIECE_BYTES as u64) {
-        let start = piece * PIECE_BYTES as u64;
-        let bytes_of = |size: u64| size.saturating_sub(start).min(PIECE_BYTES as u64);
-        let words_of = |size: u64| bytes_of(size).div_ceil(size_of::<f32>() as u64) as usize;
-        let buffer: &mut [u8] = bytemuck::cast_slice_mut(&mut words);
-        if !is_first {
-            file.read_exact(&mut buffer[..bytes_of(size) as usize])?;
-        }
-        let lengths: Vec<usize> = sizes.iter().map(|size| words_of(*size)).collect();
-        let received = group
-            .gather(tag + 1 + piece, &words[..words_of(size)], &lengths)
-            .map_err(group_error)?;
-        let mut received: &[f32] = &received;
-        for ((_, archive), size) in archives.iter_mut().zip(&sizes[1..]) {
-            let (part, rest) = received.split_at(words_of(*size));
-            received = rest;
-            let bytes: &[u8] = bytemuck::cast_slice(part);
-            archive.write_all(&bytes[..bytes_of(*size) as usize])?;
-        }
-    }
-
-    // No worker may disconnect before the first worker has received everything.
-    group
-        .barrier(tag + TAGS_PER_CHECKPOINT - 1)
-        .map_err(group_error)?;
-    Ok(archives.into_iter().map(|(path, _)| path).collect())
 }
 
 /// Moves a file or the content of a folder into another folder.

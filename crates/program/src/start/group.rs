@@ -10,8 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bonfire_collective::{Group, Identity, Member, Membership};
-use bonfire_domain::messages::order::Peer;
-use bonfire_domain::model::capability::DIRECT_UPLOADS;
 use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::spec::Torchrun;
 use bonfire_launch::ports::{self, PortClaim, PortRange};
@@ -34,10 +32,6 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 /// Very long, because the leader detects lost members, and a live member may take hours to unpack a
 /// checkpoint.
 const TEAM_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
-/// A member that can form a team puts this mark before the port in its address. Earlier releases
-/// read the mark as the sign of the number. The mark is in the address because all members see the
-/// same addresses, while not every leader sends the abilities.
-const TEAM_MARK: &str = "+";
 
 /// Environment variables with which the processes of a trial find each other.
 type RendezvousVariables = BTreeMap<&'static str, String>;
@@ -45,10 +39,7 @@ type RendezvousVariables = BTreeMap<&'static str, String>;
 /// This member's connections to the other workers of an attempt.
 pub struct PeerConnections {
     pub group: Group,
-    /// Whether all workers can upload their own files of a shared checkpoint.
-    pub all_upload: bool,
-    /// A second set of connections, for the team. Set if the caller needs a team and no worker runs
-    /// an earlier release.
+    /// A second set of connections, for the team. Set if the caller needs a team.
     pub team: Option<(MemberLink, LinkCancellation)>,
     /// The programs can connect to each other with the ports and keys of their workers, because the
     /// workers no longer listen.
@@ -223,7 +214,7 @@ fn connect(
     // Keeps a port free until the program starts. Only the first member's port is used.
     let (port, reserved, claim) = reserve_port(member.ports.filter(|_| member.id == 0))?;
     let identity = Identity::new(member.encrypts).map_err(io_failed("make a key"))?;
-    let key = format!("{} {TEAM_MARK}{port}", identity.key());
+    let key = format!("{} {port}", identity.key());
     let (listener, own_claim) = peers::listen(trial, member, &key)?;
     let mut claims = vec![claim];
     // Only Rust programs listen on the worker's port. Otherwise further trials can have that port,
@@ -261,11 +252,10 @@ fn connect(
     let rank = usize::from(member.id);
     let group = peers::connect(trial, rank, &members, &identity, &listener, must_end);
 
-    let has_mark = |peer: &Peer| peer.address.contains(&format!(" {TEAM_MARK}"));
     let connected = group
         .and_then(Group::outlast_outages)
         .and_then(|mut group| {
-            if !needs_team || !peers.iter().all(has_mark) {
+            if !needs_team {
                 return Ok((group, None));
             }
             // A member that still waits for group connections would mistake a team connection for a
@@ -286,14 +276,10 @@ fn connect(
         None => io_failed("connect to the other workers")(io::Error::other(e.to_string())),
     })?;
     is_connected.store(true, Ordering::Relaxed);
-    let all_upload = peers
-        .iter()
-        .all(|peer| peer.capabilities.has(DIRECT_UPLOADS));
 
     Ok(ConnectedGroup {
         connections: PeerConnections {
             group,
-            all_upload,
             team,
             membership: Membership {
                 rank,

@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use nix::sys::termios;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, split};
 
 /// An interactive job ends after this time without its client.
@@ -23,8 +23,6 @@ pub struct Terminal {
     pub kind: String,
     pub rows: u16,
     pub columns: u16,
-    /// The last field of its frame: version 0.4.0 does not send these bytes, and ignores them.
-    #[serde(deserialize_with = "if_sent")]
     pub modes: Option<TerminalModes>,
 }
 
@@ -60,10 +58,6 @@ impl TerminalModes {
         }
         termios::tcsetattr(terminal, termios::SetArg::TCSANOW, &modes)
     }
-}
-
-fn if_sent<'de, D: Deserializer<'de>>(from: D) -> Result<Option<TerminalModes>, D::Error> {
-    Ok(Option::deserialize(from).unwrap_or_default())
 }
 
 /// The first frame of a client. Without a terminal, a command gets pipes.
@@ -113,19 +107,4 @@ pub async fn relay(client: impl AsyncRead + AsyncWrite, trial: impl AsyncRead + 
         () = input => {}
         _ = copy(&mut from_trial, &mut to_client) => {}
     }
-}
-
-#[test]
-fn a_terminal_of_version_0_4_has_no_modes() {
-    let frame = b"\x00\x01\x05xterm\x18\x50";
-    let open = postcard::from_bytes(frame).unwrap();
-    assert!(matches!(
-        open,
-        Open::Job(Some(Terminal {
-            rows: 24,
-            columns: 80,
-            modes: None,
-            ..
-        }))
-    ));
 }

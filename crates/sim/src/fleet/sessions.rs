@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 
 use bonfire_domain::leader::Input;
 use bonfire_domain::messages::order::WorkerEvent;
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::fault::{AttemptEnd, Failure};
 use bonfire_domain::session::{ExecutorEvent, SessionAction, SessionInput};
 use bonfire_domain::{Slot, WorkerId};
@@ -116,11 +115,7 @@ impl TableFleet {
         let ready = executor(ExecutorEvent::Ready);
         self.step_session(index, vec![ready, SessionInput::Connected]);
         let status = self.workers[index].session.status();
-        self.inbox.push_back(Input::Connected {
-            info,
-            capabilities: Capabilities::ALL,
-            status,
-        });
+        self.inbox.push_back(Input::Connected { info, status });
     }
 
     /// A worker's machine fails. The leader sees that the stream has ended, waits, and declares the

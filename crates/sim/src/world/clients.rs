@@ -100,11 +100,12 @@ impl World<'_> {
         self.queue.after(2_000, Event::Submit { spec_index });
         let command = self
             .submission_of_steps()
-            .unwrap_or_else(|| Command::CreateSweep {
+            .unwrap_or_else(|| Command::SubmitSweep {
                 request: spec_index as u64 + 1,
                 name: name.clone(),
                 spec: spec.canonical(),
                 dataset: None,
+                origin: Default::default(),
                 at: self.time().wall,
             });
         let is_sent = self.send_command(Some(spec_index), command)?;

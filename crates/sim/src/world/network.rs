@@ -2,7 +2,6 @@
 
 use bonfire_domain::leader::Input;
 use bonfire_domain::messages::order::{Order, WorkerEvent};
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::session::SessionInput;
 use bonfire_domain::{Digest, WorkerId};
 
@@ -149,14 +148,7 @@ impl World<'_> {
                 }
                 self.expect_choices(worker_index);
                 let info = self.workers[worker_index].info();
-                self.step_leader(
-                    node,
-                    Input::Connected {
-                        info,
-                        capabilities: Capabilities::ALL,
-                        status,
-                    },
-                )
+                self.step_leader(node, Input::Connected { info, status })
             }
             FromWorker::Heartbeat(status) => {
                 self.step_leader(node, Input::Heartbeat { worker, status })

@@ -41,7 +41,11 @@ impl World<'_> {
             });
         }
         Some(Command::SubmitSteps {
-            steps,
+            steps: steps
+                .into_iter()
+                .map(|step| (step, Default::default()))
+                .collect(),
+            cancelled: Vec::new(),
             at: self.time().wall,
         })
     }

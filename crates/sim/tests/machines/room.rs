@@ -11,7 +11,6 @@ use bonfire_domain::messages::command::Command;
 use bonfire_domain::messages::order::{
     HealthCondition, HealthConditionKind, Order, WorkerEvent, WorkerStatus,
 };
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::checkpoint::Checkpoint;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::model::hold::{Cordon, machine_of};
@@ -105,11 +104,12 @@ impl Room {
         let number = self.jobs.len();
         let who = user.to_owned();
         let text = format!("kind: sweep\nversion: 1\nname: job\ncommand: [a]\n{rest}\n");
-        let command = Box::new(Command::CreateSweep {
+        let command = Box::new(Command::SubmitSweep {
             request: number as u64,
             name: format!("job-{number}"),
             spec: spec::check(text.as_bytes(), &[]).unwrap().canonical(),
             dataset: None,
+            origin: Default::default(),
             at: self.time().wall,
         });
         self.jobs.push(seconds);
@@ -281,7 +281,6 @@ impl Room {
     pub fn connect(&mut self, index: usize) {
         self.coordinator.inbox.push_back(Input::Connected {
             info: self.machines[index].info.clone(),
-            capabilities: Capabilities::ALL,
             status: self.status(index),
         });
         self.settle();

@@ -10,6 +10,7 @@ use bonfire_domain::cluster::{SweepState, TrialState};
 use bonfire_domain::leader::pool::{ClusterError, JobState, Offer, PoolSettings};
 use bonfire_domain::messages::command::{Command, SweepAction};
 use bonfire_domain::model::allocation::POOL_LABEL;
+use bonfire_domain::model::version::VERSION;
 use bonfire_domain::{SweepId, WallMs};
 use world::{Behaviour, MINUTE, SECOND, World};
 
@@ -37,6 +38,7 @@ fn behaviour() -> Behaviour {
         boot_ms: 20 * SECOND,
         limit_ms: None,
         early_end: None,
+        version: VERSION.to_owned(),
         lists_nothing: false,
         jobs_max: usize::MAX,
         refusal: ClusterError::Full,
@@ -195,6 +197,31 @@ fn a_trial_that_kills_each_job_fails_in_the_end() {
     }
     let reason = world.sweep(sweep).trial(0).unwrap().reason.clone().unwrap();
     assert!(reason.starts_with("10 jobs in a row"), "{reason}");
+}
+
+#[test]
+fn a_pool_that_brings_workers_of_the_previous_release_pauses() {
+    let minor: u32 = env!("CARGO_PKG_VERSION_MINOR").parse().unwrap();
+    let version = format!("{}.{}.0", env!("CARGO_PKG_VERSION_MAJOR"), minor - 1);
+    let reason = format!("its worker has bonfire {version}, and needs an upgrade");
+    let mut world = World::new(
+        settings(4, 1),
+        Behaviour {
+            version,
+            ..behaviour()
+        },
+    );
+    let sweep = world.submit(20, "");
+    world.pass(4 * MINUTE);
+    assert_eq!(world.document().state, "paused");
+    assert_eq!((world.totals.starts.len(), world.totals.busy_ms), (4, 0));
+    assert!(world.with_workers().is_empty());
+    let why = explanation(&mut world, sweep);
+    assert!(why.contains(&reason), "{why}");
+
+    VERSION.clone_into(&mut world.behaviour.version);
+    world.pools().resume("p");
+    check_completes(&mut world, sweep);
 }
 
 #[test]

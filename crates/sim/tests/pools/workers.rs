@@ -6,7 +6,6 @@ use bonfire_domain::leader::Input;
 use bonfire_domain::leader::pool::JobState;
 use bonfire_domain::messages::order::{Order, WorkerEvent, WorkerStatus};
 use bonfire_domain::model::allocation::{ExitReason, JOB_LABEL, Lifetime};
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::checkpoint::Checkpoint;
 use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::model::worker::{SlotInfo, WorkerInfo};
@@ -60,7 +59,7 @@ impl World {
                 ],
                 labels,
                 memory: 1 << 30,
-                version: String::new(),
+                version: self.behaviour.version.clone(),
                 numerics: String::new(),
             },
             session: Session::new(SessionConfig {
@@ -97,11 +96,7 @@ impl World {
         if let Some(worker) = self.worker(name).filter(|_| has_leader) {
             let info = worker.info.clone();
             let status = worker.with_time(now, worker.session.status());
-            self.inbox.push_back(Input::Connected {
-                info,
-                capabilities: Capabilities::ALL,
-                status,
-            });
+            self.inbox.push_back(Input::Connected { info, status });
             self.step_worker(name, SessionInput::Connected);
         }
     }

@@ -30,6 +30,8 @@ pub struct Behaviour {
     pub limit_ms: Option<u64>,
     /// How jobs end when they have booted, instead of starting a worker.
     pub early_end: Option<JobState>,
+    /// The version of the workers that jobs start.
+    pub version: String,
     pub lists_nothing: bool,
     /// How many jobs may wait or run, and the kind of error for a further one.
     pub jobs_max: usize,
@@ -159,11 +161,12 @@ impl World {
         let at = WallMs(self.now);
         self.apply(
             None,
-            vec![Command::CreateSweep {
+            vec![Command::SubmitSweep {
                 request: number + 1,
                 name,
                 spec: spec.canonical(),
                 dataset: None,
+                origin: Default::default(),
                 at,
             }],
         );

@@ -21,10 +21,9 @@ pub struct Record {
 }
 
 impl Record {
-    /// - `fleet`: its id. Earlier coordinators have none, so `location` stands for it. What was
-    ///   recorded for them counts after their upgrade.
-    pub fn new(fleet: Option<&str>, location: &str, dataset: &str, reporter: Reporter) -> Record {
-        let fleets = fleet.into_iter().chain([location]);
+    /// - `fleet`: its id. Earlier releases have used `location` instead, and their records count.
+    pub fn new(fleet: &str, location: &str, dataset: &str, reporter: Reporter) -> Record {
+        let fleets = [fleet, location].into_iter();
         let files = fleets.filter_map(|fleet| path("sources", &json!([fleet, dataset])));
         Record {
             files: files.collect(),

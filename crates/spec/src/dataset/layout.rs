@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DateInput, Encoding, OutputShape};
+use super::{DIGIT_YEARS, DateInput, Encoding, OutputShape};
 use crate::meaning::Categories;
 
 /// What the inputs and the outputs of a trained model mean.
@@ -49,6 +49,15 @@ impl ModelLayout {
             )),
             None => Ok(extended),
         }
+    }
+
+    /// Whether the model may read dates such as 20240131 as plain numbers. Its weights would not
+    /// fit the days that version 2 of dates makes of them.
+    pub fn may_scale_digit_dates(&self) -> bool {
+        self.encodings.iter().any(|encoding| match encoding {
+            Encoding::Standardise { mean, .. } => DIGIT_YEARS.contains(&((mean / 1e4) as i32)),
+            _ => false,
+        })
     }
 
     /// The output for new rows: this model's scale, or its classes followed by the new classes.

@@ -43,20 +43,6 @@ pub(super) struct Choice<'a> {
     pub(super) dropped: Vec<(&'a Column, String)>,
 }
 
-impl Choice<'_> {
-    /// Whether one of the features has dates.
-    pub(super) fn has_dates(&self, table: &DataTable<'_>) -> bool {
-        let is_date = |column: &Column| {
-            let accepted = Accepted::of(column, table.rows.count());
-            (accepted.dates.is_some() || column.has_digit_dates())
-                && self.label.is_none_or(|label| label.name != column.name)
-                && !self.dropped.iter().any(|(c, _)| c.name == column.name)
-        };
-        matches!(self.input, ChosenInput::Table | ChosenInput::Mixed(_))
-            && table.columns.iter().any(is_date)
-    }
-}
-
 /// - `label`: the column to predict, if the user has chosen it.
 pub(super) fn choose<'a>(
     table: &DataTable<'a>,

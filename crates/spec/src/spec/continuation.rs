@@ -114,9 +114,7 @@ impl Spec {
         } else {
             shards::choose(self);
         }
-        if saved.model.is_trees() && !saved.has_own_grower() {
-            self.train.trees_version.get_or_insert(1);
-        }
+        self.keep_input_versions(saved);
 
         self.continuation.from.clone_from(&saved.continuation.from);
         self.continuation.source = saved.continuation.source.clone();

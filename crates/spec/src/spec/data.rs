@@ -55,7 +55,7 @@ pub struct DataSpec {
     /// sets it if there are dates; earlier versions did not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dates: Option<Vec<String>>,
-    /// `None` is 1. Only `init` and users choose 2, since a model may get other inputs with it.
+    /// See [`DataSpec::has_dates_version_2`]. A submission sets it if there are dates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dates_version: Option<u32>,
 }
@@ -64,12 +64,6 @@ impl DataSpec {
     /// `data.dates`
     pub fn date_columns(&self) -> &[String] {
         self.dates.as_deref().unwrap_or_default()
-    }
-
-    /// Whether numbers such as 20240131 are dates, and a part of a date is a feature as soon as all
-    /// its values occur.
-    pub fn has_dates_version_2(&self) -> bool {
-        self.dates_version == Some(2)
     }
 
     /// The entity and time columns that are only used for `join`. Models learn from them if they

@@ -6,7 +6,7 @@ use std::fmt;
 use serde_json::Value as Json;
 
 use super::edit::shown;
-use super::{Spec, field, is_kept_by_forks, shards};
+use super::{DataSpec, Spec, field, is_kept_by_forks, shards};
 
 /// A setting with two values, in the form of a file. `None` means that the setting is not set.
 #[derive(Clone, Debug, PartialEq)]
@@ -65,15 +65,14 @@ impl Spec {
     /// The changes of `new` with which a checkpoint of this spec cannot continue. A checkpoint has
     /// weights, the optimiser's state and a position in the rows. The caller compares the datasets.
     pub fn breaking_differences(&self, new: &Spec) -> Vec<Difference> {
+        let has_new_dates = |spec: &Spec| spec.data.iter().any(DataSpec::has_dates_version_2);
         let is_breaking = |difference: &Difference| match difference.path {
-            "data.dataset" | "data.valid" => false,
+            "data.dataset" | "data.valid" | "train.small_categories" => false,
             "data.augment.flip" | "data.augment.crop" | "train.seed" => !self.trains_network(),
             shards::PATH => self.virtual_shards() != new.virtual_shards(),
-            "train.rows_version" => self.has_sharded_rows() != new.has_sharded_rows(),
-            "train.trees_version" => self.has_own_grower() != new.has_own_grower(),
-            "train.small_categories" => {
-                self.splits_small_categories() != new.splits_small_categories()
-            }
+            "train.rows_version" => self.indexes_categories() != new.indexes_categories(),
+            "train.trees_version" => self.has_tree_inputs() != new.has_tree_inputs(),
+            "data.dates_version" => has_new_dates(self) != has_new_dates(new),
             "train.strategy" => true,
             path => is_kept_by_forks(path),
         };

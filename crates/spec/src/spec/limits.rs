@@ -28,10 +28,13 @@ pub struct SearchLimit {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// `search.limit.trials`
+    #[serde(with = "nested")]
     pub trials: Option<Option<u32>>,
     /// `search.limit.time`, in milliseconds
+    #[serde(with = "nested")]
     pub time_ms: Option<Option<u64>>,
     /// `search.limit.failed_trials`; the inner `None` is `auto`.
+    #[serde(with = "nested")]
     pub failed_trials: Option<Option<u32>>,
     /// `train.epochs`
     pub epochs: Option<u32>,
@@ -76,6 +79,24 @@ impl Spec {
     /// `search.limit.parallel`
     pub fn parallel_max(&self) -> Option<u32> {
         self.search.as_ref()?.limit.parallel
+    }
+}
+
+/// MessagePack stores `Some(None)` like `None`, so the inner option is wrapped in a tuple.
+mod nested {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub fn serialize<T: Serialize, S: Serializer>(
+        limit: &Option<T>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        limit.as_ref().map(|inner| (inner,)).serialize(to)
+    }
+
+    pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<T>, D::Error> {
+        Ok(Option::<(T,)>::deserialize(from)?.map(|(inner,)| inner))
     }
 }
 

@@ -64,10 +64,10 @@ const NETWORK_KEYS: [&str; 10] = [
     "train.log_every",
     "train.rows_version",
 ];
-const TREE_KEYS: [&str; 2] = ["train.trees_version", "train.small_categories"];
+const TREES_VERSION: &str = "train.trees_version";
 /// A submission sets these for a search over kinds of models, so the spec of each trial has them.
 /// Such a spec gets no warning if it is submitted again.
-const SET_AT_SUBMISSION: [&str; 3] = [TREE_KEYS[0], TREE_KEYS[1], "train.rows_version"];
+const SET_AT_SUBMISSION: [&str; 2] = [TREES_VERSION, "train.rows_version"];
 
 impl Spec {
     /// Whether a key that this spec may have has an effect on any of its trials.
@@ -87,6 +87,9 @@ impl Spec {
                 "has no effect without an objective; set search.objective, or use checkpoint.keep.last",
             ),
             _ if self.allows_any_names() => None,
+            "train.small_categories" => {
+                Some("has no effect, because trees always learn small categories; remove it")
+            }
             _ => self.why_no_effect_on_model(path),
         }
     }
@@ -113,7 +116,7 @@ impl Spec {
             Some(
                 "has no effect on trees, whose rounds use model.learning_rate and model.row_share; remove it",
             )
-        } else if !has_trees && is_in(&TREE_KEYS, path) {
+        } else if !has_trees && path == TREES_VERSION {
             Some("only has an effect on trees; remove it")
         } else if self.task != Some(Task::Classification) && is_in(&["loss"], path) {
             Some("only has an effect on a classification; remove it")

@@ -39,12 +39,6 @@ impl Spec {
         }
     }
 
-    /// Whether the rows are in version 2: large data is shuffled so that each virtual shard has a
-    /// part of it to itself, and categories are stored by their index.
-    pub fn has_sharded_rows(&self) -> bool {
-        self.train.rows_version == Some(2)
-    }
-
     /// Whether a model that is no program of a user reserves several slots.
     pub fn has_slots_for_model(&self) -> bool {
         self.program.is_none() && self.resources.slots > 1
@@ -126,12 +120,8 @@ impl Spec {
         if stored.train.virtual_shards == 0 && !is_set(PATH) {
             self.train.virtual_shards = 0;
         }
-        if !is_set("train.rows_version") {
-            self.train.rows_version = stored.train.rows_version;
-        }
-        if !is_set("train.small_categories") {
-            self.train.small_categories = stored.train.small_categories;
-        }
+        self.take_input_versions(stored, &is_set);
+        self.train.small_categories = stored.train.small_categories;
         self.resources.gpu_in_percent = stored.resources.gpu_in_percent;
         self.train.avoids_small_shards = stored.train.avoids_small_shards;
         if let (Some(old), Some(new)) = (stored.train.strategy, &mut self.train.strategy) {

@@ -24,16 +24,13 @@ pub struct TrainSpec {
     /// `None`: synchronous training, which adds up the gradients in each step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strategy: Option<LocalUpdates>,
-    /// See [`super::Spec::has_own_grower`]. The command that submits the spec sets it; earlier
-    /// versions did not.
+    /// See [`super::Spec::has_tree_inputs`]. A submission sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trees_version: Option<u32>,
-    /// See [`super::TreeMethod`]. The command that submits the spec sets it if a column has many
-    /// categories.
+    /// Has no effect. Spec files may have it, and the digests of stored specs cover it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub small_categories: Option<bool>,
-    /// See [`super::Spec::has_sharded_rows`]. The command that submits the spec sets it for large
-    /// data; earlier versions did not.
+    /// See [`super::Spec::indexes_categories`]. A submission sets it if there are categories.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows_version: Option<u32>,
 }
@@ -50,8 +47,7 @@ pub struct LocalUpdates {
     pub outer_lr: f64,
     /// Momentum with which the mean weight change is applied.
     pub outer_momentum: f64,
-    /// Whether the sum of the changes is rounded to `int8`, too. Sweeps of earlier releases send it
-    /// as f32.
+    /// Has no effect: `int8` always rounds the sum too. The digests of stored specs cover it.
     #[serde(skip_serializing_if = "is_default")]
     pub rounds_sum: bool,
 }

@@ -10,10 +10,6 @@ use super::tree::Node;
 use super::{DeviceSpec, EngineSpec, ModelSpec, Precision, Spec, defaults, field};
 
 const KIND: &str = "model.kind";
-/// The `train.trees_version` of new sweeps.
-const VERSION: u32 = 2;
-/// Trees can ask for each of this many categories of a column, however small it is.
-pub const FEW_CATEGORIES: usize = 16;
 /// The kinds that one search can compare. They read the same columns.
 const COMPARABLE: [&str; 3] = ["trees", "mlp", "linear"];
 
@@ -46,17 +42,6 @@ impl Default for TreesSpec {
     }
 }
 
-/// How trees sort their rows into bins, and find splits. A stored sweep keeps its method.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TreeMethod {
-    /// That of `train.trees_version: 1`.
-    Forust,
-    /// Of more than [`FEW_CATEGORIES`], only frequent ones can be asked for, and only in sets.
-    FrequentCategories,
-    /// Also small ones, and each one alone, if that gains more than by chance.
-    SmallCategories,
-}
-
 impl ModelSpec {
     pub fn is_trees(&self) -> bool {
         matches!(self, ModelSpec::Trees(_))
@@ -64,43 +49,10 @@ impl ModelSpec {
 }
 
 impl Spec {
-    /// Whether trees get their columns as they are, and are grown by bonfire. In version 1, they
-    /// get the inputs of a network, and forust grows them.
-    pub fn has_own_grower(&self) -> bool {
-        self.train.trees_version == Some(VERSION)
-    }
-
-    pub fn tree_method(&self) -> TreeMethod {
-        match (self.has_own_grower(), self.train.small_categories) {
-            (false, _) => TreeMethod::Forust,
-            (true, Some(true)) => TreeMethod::SmallCategories,
-            (true, _) => TreeMethod::FrequentCategories,
-        }
-    }
-
-    pub fn splits_small_categories(&self) -> bool {
-        self.tree_method() == TreeMethod::SmallCategories
-    }
-
-    /// Whether workers of version 0.1.0 would prepare other inputs than the spec asks for.
-    pub fn has_new_inputs(&self) -> bool {
-        let mut data = self.data.iter();
-        self.has_own_grower()
-            || self.embeds_columns()
-            || data.any(|data| !data.date_columns().is_empty() || data.weight.is_some())
-    }
-
-    /// Sets the newest `train.trees_version` if there is none, and trials may train trees.
-    pub(crate) fn name_trees_version(&mut self) {
-        if self.model.is_trees() || !self.kinds_of_search().is_empty() {
-            self.train.trees_version.get_or_insert(VERSION);
-        }
-    }
-
     /// Whether all trials can read a column with any number of categories.
     pub(crate) fn takes_many_categories(&self) -> bool {
         let is_trees = |kind: &Value| super::value_text(kind) == "trees";
-        self.has_own_grower()
+        self.has_tree_inputs()
             && self.model.is_trees()
             && self.kinds_of_search().iter().all(is_trees)
     }

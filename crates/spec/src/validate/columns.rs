@@ -7,11 +7,10 @@ use super::input::complete_input;
 use super::layers::{expected_shape, layer_problem};
 use super::notices::{drop_unusable, literal};
 use super::prepared::batch_problem;
-use super::rows_version::name_rows_version;
 use super::search::{is_always_searched, search_problems};
-use super::small_categories::name_small_categories;
 use crate::dataset::Column;
 use crate::glob::{self, Patterns};
+use crate::spec::input_versions::NEWEST;
 use crate::spec::{
     ColumnKind, DataSpec, Missing, ModelInput, Problem, Spec, SplitBy, Task, nearest,
 };
@@ -103,12 +102,13 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
 
 /// Fills in settings that depend on the data: the column with the images or the texts of a model if
 /// there is only one, the columns of a table that cannot be features, and its dates. Also sets the
-/// versions of trees and rows. Must be called before a dataset is prepared.
+/// versions of the inputs. Must be called before a dataset is prepared.
 pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
     let mut spec = spec.clone();
     let is_program = spec.program.is_some();
-    if !is_program {
-        spec.name_trees_version();
+    let compares_kinds = !spec.kinds_of_search().is_empty();
+    if !is_program && (spec.model.is_trees() || compares_kinds) {
+        spec.train.trees_version.get_or_insert(NEWEST);
     }
     let many_categories = spec.takes_many_categories();
     let Some(data) = spec.data.as_mut().filter(|_| !is_program) else {
@@ -128,8 +128,12 @@ pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
         }
         _ => {}
     }
-    name_rows_version(&mut spec, columns, rows);
-    name_small_categories(&mut spec, columns);
+
+    let mut features = feature_columns(data, columns).into_iter();
+    let has_categories = data.is_table() && features.any(|one| one.kind != ColumnKind::Numeric);
+    if has_categories && (!spec.model.is_trees() || compares_kinds) {
+        spec.train.rows_version.get_or_insert(NEWEST);
+    }
     spec
 }
 

@@ -4,23 +4,23 @@ use super::columns::{Checker, feature_columns};
 use crate::dataset::Column;
 use crate::glob::Patterns;
 use crate::meaning::Accepted;
+use crate::spec::input_versions::NEWEST;
 use crate::spec::{ColumnKind, DataSpec, SplitBy};
 
-/// Sets `data.dates` if it is not set and a table has dates. So a stored sweep keeps its features,
-/// whatever later versions take for a date.
+/// Sets `data.dates` and `data.dates_version` if they are not set and a table has dates. So a
+/// stored sweep keeps its features, whatever later versions take for a date.
 pub(super) fn name_dates(data: &mut DataSpec, columns: &[Column], rows: u64) {
-    // Version 1 cannot read such a column, so no stored sweep names one.
-    let needs_version_2 = |column: &Column| {
-        data.date_columns().contains(&column.name)
-            && column.has_digit_dates()
-            && !Accepted::of(column, rows).may_be_dates()
-    };
-    if columns.iter().any(needs_version_2) {
-        data.dates_version.get_or_insert(2);
+    if data.dates.is_none() && data.is_table() {
+        data.dates = Some(find_dates(data, columns, rows)).filter(|names| !names.is_empty());
     }
-    if data.dates.is_some() || data.image.is_some() || data.text.is_some() {
-        return;
+    if !data.date_columns().is_empty() {
+        data.dates_version.get_or_insert(NEWEST);
     }
+}
+
+/// The columns with dates among the features, and that of a split by time.
+fn find_dates(data: &DataSpec, columns: &[Column], rows: u64) -> Vec<String> {
+    let reads_digits = data.dates_version.is_none() || data.has_dates_version_2();
     let is_time = |column: &&Column| {
         data.split.by == SplitBy::Time
             && data.split.column.as_ref() == Some(&column.name)
@@ -31,11 +31,13 @@ pub(super) fn name_dates(data: &mut DataSpec, columns: &[Column], rows: u64) {
     let time = columns.iter().find(is_time);
     let has_dates = |column: &&Column| {
         (column.kind == ColumnKind::Numeric && Accepted::of(column, rows).dates.is_some())
-            || (data.has_dates_version_2() && column.has_digit_dates())
+            || (reads_digits && column.has_digit_dates())
     };
     let candidates = feature_columns(data, columns).into_iter().chain(time);
-    let names = candidates.filter(has_dates).map(|c| c.name.clone());
-    data.dates = Some(names.collect::<Vec<_>>()).filter(|names| !names.is_empty());
+    candidates
+        .filter(has_dates)
+        .map(|c| c.name.clone())
+        .collect()
 }
 
 impl DataSpec {
@@ -66,7 +68,7 @@ impl Checker<'_> {
             } else if !column.has_digit_dates() {
                 "has numbers that are not times since 1970; write dates as in 2024-08-18, or"
             } else if !data.has_dates_version_2() {
-                "has dates such as 20240131; set data.dates_version: 2, or"
+                "has dates such as 20240131; remove data.dates_version, or"
             } else {
                 continue;
             };

@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used)]
 use super::*;
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::search::Value;
 use bonfire_domain::{Attempt, AttemptId, Digest, SweepId, TrialId};
 
@@ -86,7 +85,6 @@ fn orders_round_trip() {
         peers: vec![Peer {
             number: 5,
             address: "10.0.0.1:4000 ab".into(),
-            capabilities: Capabilities::ALL,
         }],
     });
 }

@@ -72,8 +72,6 @@ class Case:
         self.spec |= {"task": task} | ({} if kind == "trees" else {"optimizer": {"lr": 0.03}})
         self.new = self.write("new", self.rows.new)
         self.spec["data"] = {"dataset": self.write(self.name, self.rows.training), **settings}
-        if "day" in self.rows.training and kind != "custom":
-            self.spec["data"]["dates_version"] = 2
         if task != "language_model":
             self.spec["data"]["label"] = "label"
 

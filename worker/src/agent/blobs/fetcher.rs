@@ -236,8 +236,6 @@ impl BlobFetcher {
                 let Some(coordinator) = current_coordinator(&mut upstream).await else {
                     return;
                 };
-                // Old coordinators do not support this call. The cache is then only limited by its
-                // size.
                 let unused = coordinator.fleet.find_unused(blobs.to_vec()).await;
                 let Ok(unused) = unused else { break };
                 let cache = self.cache.clone();

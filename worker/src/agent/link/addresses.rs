@@ -54,8 +54,8 @@ impl CoordinatorAddresses {
         }
     }
 
-    /// Saves the list of all coordinators that a leader has sent. A leader of an older version
-    /// sends an empty list.
+    /// Saves the list of all coordinators that a leader has sent. A single coordinator sends an
+    /// empty list.
     pub fn learn(&mut self, mut coordinators: Vec<String>) {
         if coordinators.is_empty() {
             return;

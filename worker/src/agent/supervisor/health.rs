@@ -15,9 +15,8 @@ use crate::agent::link::SharedReports;
 
 /// How often the wait for a health condition to clear may double, up to about a minute.
 ///
-/// A coordinator of an older version does not know about health conditions, so it sends a
-/// handed-back trial again at once. To avoid a tight loop, each further attempt in a row waits
-/// twice as long.
+/// The leader may send a handed-back trial again before a heartbeat has told it of the health
+/// condition. To avoid a tight loop, each further attempt in a row waits twice as long.
 const WAIT_DOUBLINGS_MAX: u32 = 6;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

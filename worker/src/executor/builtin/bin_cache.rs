@@ -2,9 +2,9 @@
 //! of its last such trial, so that the next trial need not read and sort the rows again.
 
 use bonfire_domain::Digest;
+use bonfire_domain::batch::Batch;
 use bonfire_domain::model::fault::AttemptEnd;
-use bonfire_domain::spec::TreeMethod;
-use bonfire_engine::{BinnedRows, RoundTrainer};
+use bonfire_engine::{BinnedRows, RoundTrainer, TrainError};
 use bonfire_runtime::executor::trial::Trial;
 
 use super::model_data::{EvalSplit, ModelData};
@@ -14,15 +14,8 @@ use super::train::from_train_error;
 /// The cached bins of a single trial: one entry, or one entry per fold.
 #[derive(Default)]
 pub struct BinCache {
-    entries: Vec<(BinKey, BinnedRows)>,
-}
-
-/// Everything that determines the bins.
-#[derive(PartialEq)]
-struct BinKey {
-    /// The digest of the prepared rows.
-    digest: Digest,
-    method: TreeMethod,
+    /// With the digest of the prepared rows.
+    entries: Vec<(Digest, BinnedRows)>,
 }
 
 impl BinCache {
@@ -38,44 +31,60 @@ impl BinCache {
     /// rows, so that old and new rows are never in memory together.
     ///
     /// - `digests`: the digests of that trial's prepared rows.
-    pub(super) fn keep_only(&mut self, digests: &[Digest], method: TreeMethod) {
-        self.entries
-            .retain(|(key, _)| digests.contains(&key.digest) && key.method == method);
+    pub(super) fn keep_only(&mut self, digests: &[Digest]) {
+        self.entries.retain(|(digest, _)| digests.contains(digest));
     }
 
-    /// The binned training rows of a model, from the cache if possible.
+    /// Gives a model its binned training rows, from the cache if possible.
     ///
     /// # Errors
     /// Returns how the attempt ends if the rows cannot be read or binned.
-    pub(super) fn rows(
+    pub(super) fn give_rows(
         &mut self,
         trial: &Trial<'_>,
         data: &ModelData,
-        trainer: &dyn RoundTrainer,
+        trainer: &mut dyn RoundTrainer,
         threads: &mut ThreadControl,
-    ) -> Result<BinnedRows, AttemptEnd> {
-        let key = BinKey {
-            digest: data.digest,
-            method: trial.spec.tree_method(),
+    ) -> Result<(), AttemptEnd> {
+        let cached = self
+            .entries
+            .iter()
+            .find(|(digest, _)| *digest == data.digest);
+        let rows = if let Some((_, rows)) = cached {
+            rows.clone()
+        } else {
+            eprintln!("sorting {} rows into bins", data.rows(EvalSplit::Train));
+            let rows = with_batches(trial, data, threads, |batches| {
+                trainer.bin_rows(&data.manifest.encodings, batches)
+            })?;
+            self.entries.push((data.digest, rows.clone()));
+            rows
         };
-        if let Some((_, rows)) = self.entries.iter().find(|(cached, _)| *cached == key) {
-            return Ok(rows.clone());
-        }
-
-        let count = data.rows(EvalSplit::Train);
-        let mut read_result = Ok(());
-        eprintln!("sorting {count} rows into bins");
-        let mut batches = data
-            .read(trial, EvalSplit::Train, 0..count)?
-            .inspect(|_| threads.use_all_allowed(trial))
-            .map_while(|batch| batch.map_err(|end| read_result = Err(end)).ok());
-        let rows = trainer.bin_rows(&data.manifest.encodings, &mut batches);
-        drop(batches);
-
-        // After an interruption, `rows` is incomplete and must not be cached.
-        read_result?;
-        let rows = rows.map_err(from_train_error)?;
-        self.entries.push((key, rows.clone()));
-        Ok(rows)
+        with_batches(trial, data, threads, |batches| {
+            trainer.use_rows(rows, batches)
+        })
     }
+}
+
+/// Calls a function with the training rows. They are not read before it asks for the first batch.
+fn with_batches<T>(
+    trial: &Trial<'_>,
+    data: &ModelData,
+    threads: &mut ThreadControl,
+    function: impl FnOnce(&mut dyn Iterator<Item = Batch>) -> Result<T, TrainError>,
+) -> Result<T, AttemptEnd> {
+    let mut start_result = Ok(());
+    let mut read_result = Ok(());
+    let start = || data.read(trial, EvalSplit::Train, 0..data.rows(EvalSplit::Train));
+    let mut batches = std::iter::once_with(start)
+        .filter_map(|started| started.map_err(|end| start_result = Err(end)).ok())
+        .flatten()
+        .inspect(|_| threads.use_all_allowed(trial))
+        .map_while(|batch| batch.map_err(|end| read_result = Err(end)).ok());
+    let result = function(&mut batches);
+    drop(batches);
+
+    // After an interruption, the result lacks rows.
+    start_result.and(read_result)?;
+    result.map_err(from_train_error)
 }

@@ -15,7 +15,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::batch::mark;
 use bonfire_domain::dataset::PreparedManifest;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::spec::{Codec, DeviceSpec, LARGE_MODEL_PARAMETERS, LocalUpdates, Spec};
+use bonfire_domain::spec::{Codec, DeviceSpec, LARGE_MODEL_PARAMETERS, Spec};
 use bonfire_engine::step::{add_shards, each_shard, fused_shards, train_step};
 use bonfire_engine::{
     AnyTrainer, GradientTrainer, MetricName, Snapshot, StepReport, TrainError, TrainerConfig,
@@ -37,8 +37,8 @@ pub(super) struct Models {
     models: Vec<Model>,
     /// The number of parts into which each batch is divided, whatever the number of workers.
     virtual_shards: u32,
-    /// Set if workers exchange changes that are quantised to int8.
-    quantised: Option<LocalUpdates>,
+    /// Whether workers exchange changes that are quantised to int8.
+    is_quantised: bool,
     /// The number of virtual shards of this worker.
     own_shards: usize,
     threads: ThreadControl,
@@ -109,10 +109,10 @@ impl Models {
         Ok(Models {
             models,
             virtual_shards: spec.virtual_shards(),
-            quantised: spec
+            is_quantised: spec
                 .train
                 .strategy
-                .filter(|strategy| strategy.codec == Codec::Int8),
+                .is_some_and(|strategy| strategy.codec == Codec::Int8),
             own_shards: spec.virtual_shards() as usize,
             threads,
             stopwatch: Stopwatch::start(),
@@ -173,12 +173,11 @@ impl Models {
         cache: &mut BinCache,
     ) -> Result<(), AttemptEnd> {
         let digests: Vec<Digest> = self.models.iter().map(|model| model.data.digest).collect();
-        cache.keep_only(&digests, trial.spec.tree_method());
+        cache.keep_only(&digests);
 
         for Model { data, trainer, .. } in &mut self.models {
             if let AnyTrainer::Rounds(trainer) = trainer {
-                let rows = cache.rows(trial, data, &**trainer, &mut self.threads)?;
-                trainer.use_rows(rows).map_err(from_train_error)?;
+                cache.give_rows(trial, data, &mut **trainer, &mut self.threads)?;
             }
         }
         Ok(())
@@ -353,7 +352,7 @@ impl Models {
             training_group.record_work(computing + data_wait, data_wait);
         };
 
-        let sum = if let Some(strategy) = self.quantised {
+        let sum = if self.is_quantised {
             let mut gradients = Vec::new();
             let added = each_shard(
                 trainer,
@@ -368,13 +367,7 @@ impl Models {
             read_result?;
             added.map_err(from_train_error)?;
             record_compute_time(data_wait);
-            training_group.reduce_quantised(
-                step,
-                parameters,
-                length,
-                gradients,
-                strategy.rounds_sum,
-            )
+            training_group.reduce_quantised(step, parameters, length, gradients)
         } else {
             let gradients = add_shards(trainer, own_step, batches, shards, is_reported);
             read_result?;

@@ -1,8 +1,8 @@
 //! The data that each member of a group sends to the first member for its share of an evaluation.
 //!
-//! A member sends the predictions of each batch. If the rows are sharded, the batch's targets and
-//! sample weights precede the predictions, so that the first member need not download the other
-//! members' rows. Class and token ids are sent as f32, which is exact because they are below 2^24.
+//! A member sends the predictions of each batch. The batch's targets and sample weights precede
+//! the predictions, so that the first member need not download the other members' rows. Class and
+//! token ids are sent as f32, which is exact because they are below 2^24.
 
 use std::ops::Range;
 
@@ -27,8 +27,6 @@ pub(super) struct Predictions<'a> {
 
 impl<'a> Predictions<'a> {
     pub fn new(trial: &'a Trial<'a>, data: &'a ModelData, per_row: usize) -> Predictions<'a> {
-        // Specs without sharded rows may run on workers of earlier versions, which send no labels.
-        let has_labels = trial.spec.has_sharded_rows();
         let manifest = &data.manifest;
         let targets = match (&manifest.output, &manifest.input) {
             (OutputShape::NextByte, InputShape::Bytes { context }) => *context as usize,
@@ -37,8 +35,8 @@ impl<'a> Predictions<'a> {
         Predictions {
             trial,
             data,
-            targets: if has_labels { targets } else { 0 },
-            weights: usize::from(has_labels && manifest.has_weights),
+            targets,
+            weights: usize::from(manifest.has_weights),
             predictions: per_row,
         }
     }
@@ -49,9 +47,6 @@ impl<'a> Predictions<'a> {
 
     /// Appends a batch's targets and sample weights, which are sent before its predictions.
     pub fn append_labels(self, batch: &Batch, values: &mut Vec<f32>) {
-        if self.targets == 0 {
-            return;
-        }
         match &batch.target {
             Target::Values(targets) => values.extend_from_slice(targets),
             Target::Classes(ids) | Target::Tokens(ids) => {
@@ -66,20 +61,19 @@ impl<'a> Predictions<'a> {
     /// - `received`: the values that the members have sent; empty if a member was lost. The batches
     ///   then have inputs but no predictions, so this worker computes the predictions itself.
     pub fn batches(self, split: EvalSplit, rows: Range<u64>, received: Vec<f32>) -> Batches<'a> {
-        let has_labels = self.targets > 0 && !received.is_empty();
-        let mut received = received.into_iter();
-        let mut take = move |count: usize| received.by_ref().take(count).collect::<Vec<_>>();
-        if !has_labels {
+        if received.is_empty() {
             return match self.data.read(self.trial, split, rows) {
                 Err(end) => Box::new(std::iter::once(Err(end))),
-                Ok(batches) => Box::new(batches.map(move |batch| {
+                Ok(batches) => Box::new(batches.map(|batch| {
                     let mut batch = batch?;
-                    batch.predictions = Some(take(batch.rows * self.predictions));
+                    batch.predictions = Some(Vec::new());
                     Ok(batch)
                 })),
             };
         }
 
+        let mut received = received.into_iter();
+        let mut take = move |count: usize| received.by_ref().take(count).collect::<Vec<_>>();
         let size = self.data.eval_batch_rows;
         let end = rows.end;
         Box::new(rows.step_by(size as usize).map(move |start| {

@@ -57,9 +57,6 @@ pub(super) struct TrainingGroup {
     /// The report of the last step, for members that have missed it.
     last_report: Option<StepReport>,
     virtual_shards: u32,
-    /// Whether members wait until the first member has received all predictions. Only set for specs
-    /// with sharded rows: other specs may run on workers of earlier versions, which do not wait.
-    confirms_predictions: bool,
     /// Which member computes which shards.
     division: Division,
     measurement: Measurement,
@@ -90,7 +87,6 @@ impl TrainingGroup {
             failing_since: None,
             last_report: None,
             virtual_shards: trial.spec.virtual_shards(),
-            confirms_predictions: trial.spec.has_sharded_rows(),
             division: Division::even(0, 1),
             measurement: Measurement::default(),
         })
@@ -239,19 +235,10 @@ impl TrainingGroup {
         parameters: usize,
         length: usize,
         gradients: Vec<(u32, Sums)>,
-        rounds_sum: bool,
     ) -> Result<Option<ShardGradient>, GroupError> {
         let started = Instant::now();
         let shards = self.virtual_shards;
-        let sum = all_reduce_int8(
-            self.group()?,
-            step,
-            shards,
-            parameters,
-            length,
-            gradients,
-            rounds_sum,
-        );
+        let sum = all_reduce_int8(self.group()?, step, shards, parameters, length, gradients);
         self.record_exchange(started.elapsed());
         sum
     }
@@ -300,7 +287,7 @@ impl TrainingGroup {
             Ok(received) => {
                 // After the last step, a member that exits early would interrupt the first member,
                 // which would then have to download all rows.
-                if self.confirms_predictions && group.barrier(tag).is_err() {
+                if group.barrier(tag).is_err() {
                     self.group = None; // if there is a next step, it fails
                 }
                 received

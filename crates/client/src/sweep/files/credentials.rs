@@ -70,7 +70,10 @@ impl Files {
     fn is_named(&self, path: &Path) -> bool {
         // `bonfire.tune` lists the modules of a function, and not its user.
         let is_module = path.extension().is_some_and(|extension| extension == "py")
-            && self.listed.iter().any(|entry| entry == Path::new(FUNCTION_FOLDER));
+            && self
+                .listed
+                .iter()
+                .any(|entry| entry == Path::new(FUNCTION_FOLDER));
         let is_product = self.product.as_deref() == Some(path);
         is_product || (is_named_by(&self.listed, path) && !is_module)
     }

@@ -41,5 +41,8 @@ fn excludes_file(repository: &Path) -> Option<PathBuf> {
     git.args(["config", "--path", "--get", "core.excludesFile"]);
     let output = git.current_dir(repository).output().ok()?;
     let path = String::from_utf8(output.stdout).ok()?;
-    output.status.success().then(|| repository.join(path.trim()))
+    output
+        .status
+        .success()
+        .then(|| repository.join(path.trim()))
 }

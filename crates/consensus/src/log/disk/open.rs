@@ -189,7 +189,7 @@ fn read_snapshot(files: &dyn Files, index: u64) -> Result<Snapshot, LogError> {
     Ok(snapshot)
 }
 
-fn decode_error(path: PathBuf, offset: u64, error: DecodeError) -> LogError {
+pub(super) fn decode_error(path: PathBuf, offset: u64, error: DecodeError) -> LogError {
     match error {
         DecodeError::Format { found, supported } => LogError::Format {
             path,

@@ -6,7 +6,7 @@ use super::*;
 use crate::log::Recovered;
 use crate::log::fake::FakeDisk;
 
-const SEGMENT: u64 = 512;
+pub(super) const SEGMENT: u64 = 512;
 
 fn entry(index: u64, term: u64) -> Entry {
     Entry {
@@ -17,7 +17,7 @@ fn entry(index: u64, term: u64) -> Entry {
     }
 }
 
-fn batch(number: u64, indices: std::ops::RangeInclusive<u64>, term: u64) -> Batch {
+pub(super) fn batch(number: u64, indices: std::ops::RangeInclusive<u64>, term: u64) -> Batch {
     let hard_state = HardState {
         term,
         vote: 1,
@@ -33,7 +33,7 @@ fn batch(number: u64, indices: std::ops::RangeInclusive<u64>, term: u64) -> Batc
     }
 }
 
-fn snapshot(index: u64, term: u64) -> Snapshot {
+pub(super) fn snapshot(index: u64, term: u64) -> Snapshot {
     let mut snapshot = Snapshot {
         data: vec![7; 40].into(),
         ..Snapshot::default()
@@ -45,12 +45,12 @@ fn snapshot(index: u64, term: u64) -> Snapshot {
     snapshot
 }
 
-fn open(disk: &FakeDisk) -> Result<(DiskLog, Recovered), LogError> {
+pub(super) fn open(disk: &FakeDisk) -> Result<(DiskLog, Recovered), LogError> {
     DiskLog::open_files(Box::new(disk.clone()), SEGMENT)
 }
 
 /// A disk whose log has the entries 1..=count in one record each.
-fn filled(count: u64) -> (FakeDisk, DiskLog) {
+pub(super) fn filled(count: u64) -> (FakeDisk, DiskLog) {
     let disk = FakeDisk::new();
     let (mut log, recovered) = open(&disk).unwrap();
     assert!(recovered.is_empty());

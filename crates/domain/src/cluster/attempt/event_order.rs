@@ -71,22 +71,6 @@ impl Cluster {
             state.next_event += 1;
         }
     }
-
-    /// The postponed events of each worker, as a section of a snapshot.
-    pub(in crate::cluster) fn postponed(&self) -> Vec<(WorkerId, &Postponed)> {
-        self.workers()
-            .filter(|worker| !worker.postponed.is_empty())
-            .map(|worker| (worker.id(), &worker.postponed))
-            .collect()
-    }
-
-    pub(in crate::cluster) fn set_postponed(&mut self, by_worker: Vec<(WorkerId, Postponed)>) {
-        for (worker, postponed) in by_worker {
-            if let Some(state) = self.fleet.workers.get_mut(&worker) {
-                state.postponed = postponed;
-            }
-        }
-    }
 }
 
 /// Whether an event must wait for the postponed events of its attempt. An evaluation need not wait:

@@ -66,7 +66,7 @@ impl Sweep {
 
     /// The checkpoints of the earlier attempt that has come furthest, oldest first.
     pub fn earlier_checkpoints(&self, number: u32) -> Vec<&Checkpoint> {
-        let Some(all) = self.named.earlier_checkpoints.get(&number) else {
+        let Some(all) = self.earlier_checkpoints.get(&number) else {
             return Vec::new();
         };
         let furthest = all.iter().max_by_key(|checkpoint| checkpoint.step);
@@ -94,7 +94,7 @@ impl Sweep {
         number: u32,
         is_removed: impl Fn(&Checkpoint) -> bool,
     ) -> Vec<Checkpoint> {
-        let all = &mut self.named.earlier_checkpoints;
+        let all = &mut self.earlier_checkpoints;
         let earlier = all.remove(&number).unwrap_or_default();
         let (removed, kept): (Vec<_>, Vec<_>) = earlier.into_iter().partition(is_removed);
         if !kept.is_empty() {
@@ -116,7 +116,7 @@ impl Cluster {
 
         let checkpoints = std::mem::take(&mut sweep.live_mut(id.number).ok()?.checkpoints);
         if !checkpoints.is_empty() {
-            let earlier = sweep.named.earlier_checkpoints.entry(id.number);
+            let earlier = sweep.earlier_checkpoints.entry(id.number);
             earlier.or_default().extend(checkpoints);
         }
 

@@ -40,7 +40,7 @@ impl Cluster {
         let name = state.info.name.clone();
         let members: Vec<AttemptId> = state.holders().map(|(_, id)| id).collect();
         // If a member is only uploading, its program has already ended.
-        for (_, id) in state.named.uploading.clone() {
+        for (_, id) in state.uploading.clone() {
             self.interrupt_in_place(id);
         }
 
@@ -63,7 +63,7 @@ impl Cluster {
         if !sweep.restarts_in_place() {
             return None;
         }
-        let interruptions = &mut sweep.named.interruptions;
+        let interruptions = &mut sweep.interruptions;
         Some(interruptions.entry(id.trial.number).or_default())
     }
 
@@ -76,7 +76,7 @@ impl Cluster {
             let trial = sweep.live_mut(number)?;
             if trial.state == TrialState::Paused {
                 trial.reason = Some("somebody other than its owner has resumed its sweep".into());
-                sweep.named.interruptions.entry(number).or_default();
+                sweep.interruptions.entry(number).or_default();
             }
         }
         Ok(vec![])
@@ -94,7 +94,7 @@ impl Cluster {
         }
 
         let sweep = self.sweep_mut(id.trial.sweep).ok()?;
-        let interruption = sweep.named.interruptions.get_mut(&id.trial.number)?;
+        let interruption = sweep.interruptions.get_mut(&id.trial.number)?;
         interruption.stranded_on.remove(&worker)?;
         interruption.attempt = None;
         // If the restart is still unsafe for another reason, the trial is paused again.
@@ -117,7 +117,7 @@ impl Cluster {
                 && let Ok(sweep) = self.sweep_mut(sweep)
             {
                 sweep.set_state(number, TrialState::Paused);
-                let interruption = sweep.named.interruptions.entry(number).or_default();
+                let interruption = sweep.interruptions.entry(number).or_default();
                 interruption.is_paused = true;
             }
         }
@@ -173,7 +173,7 @@ impl Sweep {
         let Some(trial) = self.live_trial(number) else {
             return false;
         };
-        let Some(interruption) = self.named.interruptions.get(&number) else {
+        let Some(interruption) = self.interruptions.get(&number) else {
             return false;
         };
         let may_still_run = !interruption.stranded_on.is_empty();
@@ -186,22 +186,20 @@ impl Sweep {
     /// of an ended trial has seen no warning, so that trial still waits for the old copy to end.
     pub(in crate::cluster) fn allow_restart(&mut self, number: u32) {
         if self.is_paused_in_place(number) {
-            self.named.interruptions.remove(&number);
-        } else if let Some(interruption) = self.named.interruptions.get_mut(&number) {
+            self.interruptions.remove(&number);
+        } else if let Some(interruption) = self.interruptions.get_mut(&number) {
             interruption.is_restart_wanted = true;
         }
     }
 
     pub(in crate::cluster) fn is_paused_in_place(&self, number: u32) -> bool {
-        self.named
-            .interruptions
+        self.interruptions
             .get(&number)
             .is_some_and(|interruption| interruption.is_paused)
     }
 
     fn paused_in_place(&self) -> impl Iterator<Item = (&u32, &Interruption)> {
-        self.named
-            .interruptions
+        self.interruptions
             .iter()
             .filter(|(_, interruption)| interruption.is_paused)
     }
@@ -213,8 +211,7 @@ impl Sweep {
 
     /// The attempts that lost workers may still run.
     pub(crate) fn stranded_in_place(&self) -> impl Iterator<Item = (WorkerId, AttemptId)> {
-        self.named
-            .interruptions
+        self.interruptions
             .iter()
             .flat_map(move |(number, interruption)| {
                 let workers = interruption.stranded_on.keys();
@@ -225,8 +222,7 @@ impl Sweep {
     }
 
     pub(crate) fn resumable_in_place(&self) -> impl Iterator<Item = &StrandedAttempt> {
-        self.named
-            .interruptions
+        self.interruptions
             .values()
             .flat_map(|interruption| &interruption.attempt)
     }
@@ -234,13 +230,12 @@ impl Sweep {
     /// Why a new sweep must not run the program `new`: a lost worker may still run the same job for
     /// this sweep. Even cancelling this sweep does not help, because the worker gets no orders.
     pub fn why_still_writing(&self, new: &Program) -> Option<String> {
-        let (number, worker) =
-            self.named
-                .interruptions
-                .iter()
-                .find_map(|(number, interruption)| {
-                    Some((number, interruption.stranded_on.values().next()?))
-                })?;
+        let (number, worker) = self
+            .interruptions
+            .iter()
+            .find_map(|(number, interruption)| {
+                Some((number, interruption.stranded_on.values().next()?))
+            })?;
         let old = self.spec.program.as_ref()?;
         // With `{trial}` in its command, each job has its own files.
         let is_same_job = old.here.as_ref()?.folder == new.here.as_ref()?.folder
@@ -282,7 +277,6 @@ impl Sweep {
 
     pub(crate) fn why_trial_paused_in_place(&self, trial: &Trial) -> Option<String> {
         let interruption = self
-            .named
             .interruptions
             .get(&trial.number)
             .filter(|interruption| interruption.is_paused)?;

@@ -1,6 +1,5 @@
 //! Extra facts about attempts: their GPUs, and whether a failure is *excused*, so that it does not
-//! count against `retry.attempts`. These facts are kept apart from the attempt records, whose
-//! stored format cannot change.
+//! count against `retry.attempts`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{ATTEMPTS_KEPT, Cluster, Sweep};
-use crate::id::{Attempt, AttemptId, SweepId};
+use crate::id::{Attempt, AttemptId};
 use crate::model::fault::{AttemptEnd, Blame};
 use crate::model::place::Place;
 use crate::placement::CPU;
@@ -122,22 +121,6 @@ impl Cluster {
         sweep.attempt_note_mut(id).excuse = Some(reason);
         if let Ok(trial) = sweep.live_mut(number) {
             trial.faults = trial.faults.saturating_sub(was_counted.into());
-        }
-    }
-
-    /// The notes of each sweep, as a section of a snapshot.
-    pub(in crate::cluster) fn attempt_notes(&self) -> Vec<(SweepId, &AttemptNotes)> {
-        self.sweeps()
-            .filter(|sweep| !sweep.attempt_notes.is_empty())
-            .map(|sweep| (sweep.id, &sweep.attempt_notes))
-            .collect()
-    }
-
-    pub(in crate::cluster) fn set_attempt_notes(&mut self, by_sweep: Vec<(SweepId, AttemptNotes)>) {
-        for (id, notes) in by_sweep {
-            if let Some(sweep) = self.sweeps.all.get_mut(&id) {
-                sweep.attempt_notes = notes;
-            }
         }
     }
 }

@@ -3,15 +3,11 @@
 //! Adjacent slots can be derived from the first slot and the spec. So the state stores the full
 //! list only for *scattered* slots, which are not adjacent.
 
-use std::collections::BTreeMap;
-
 use crate::cluster::{Cluster, Outcome, Sweep, WorkerState};
-use crate::id::{AttemptId, Slot, SlotId, TrialId, WallMs, WorkerId};
+use crate::id::{AttemptId, Slot, SlotId, TrialId, WallMs};
 use crate::messages::effect::Refusal;
-use crate::model::place::Place;
+use crate::model::place::{MemberSlots, Place};
 use crate::placement::slots_needed;
-
-type Scattered = BTreeMap<AttemptId, Vec<Slot>>;
 
 impl Cluster {
     /// The members on a worker, each with its sweep and place. Includes members that are queued
@@ -49,21 +45,10 @@ impl Cluster {
         Place { worker, slots }
     }
 
-    pub(in crate::cluster) fn start_adjacent(
+    pub(in crate::cluster) fn start_members(
         &mut self,
         id: AttemptId,
-        first_slots: &[SlotId],
-        at: WallMs,
-    ) -> Outcome {
-        let place = |first: &SlotId| self.adjacent_place(id.trial, *first);
-        let places: Vec<Place> = first_slots.iter().map(place).collect();
-        self.start_attempt(id, &places, at)
-    }
-
-    pub(in crate::cluster) fn start_scattered(
-        &mut self,
-        id: AttemptId,
-        places: &[Place],
+        members: Vec<MemberSlots>,
         at: WallMs,
     ) -> Outcome {
         // Adjacent slots are not stored, so they must match the slots that the spec implies. An
@@ -73,11 +58,14 @@ impl Cluster {
                 && self.worker(place.worker).is_some()
                 && *place != self.adjacent_place(id.trial, place.first())
         };
-        if places.iter().any(is_outdated) {
-            return Err(Refusal::SpecChanged);
-        }
+        let place = |slots| match slots {
+            MemberSlots::From(first) => Ok(self.adjacent_place(id.trial, first)),
+            MemberSlots::Exactly(place) if is_outdated(&place) => Err(Refusal::SpecChanged),
+            MemberSlots::Exactly(place) => Ok(place),
+        };
 
-        self.start_attempt(id, places, at)
+        let places: Result<Vec<Place>, Refusal> = members.into_iter().map(place).collect();
+        self.start_attempt(id, &places?, at)
     }
 
     /// Whether a member on `place` would need a slot that another attempt or member uses. An
@@ -102,22 +90,6 @@ impl Cluster {
 
         let mut other_members = places.iter().filter(|other| other.first() != place.first());
         is_taken || other_members.any(|other| other.overlaps(place))
-    }
-
-    /// The scattered slots of each worker, as a section of a snapshot.
-    pub(in crate::cluster) fn scattered(&self) -> Vec<(WorkerId, &Scattered)> {
-        self.workers()
-            .filter(|worker| !worker.scattered.is_empty())
-            .map(|worker| (worker.id(), &worker.scattered))
-            .collect()
-    }
-
-    pub(in crate::cluster) fn set_scattered(&mut self, all: Vec<(WorkerId, Scattered)>) {
-        for (worker, scattered) in all {
-            if let Some(state) = self.fleet.workers.get_mut(&worker) {
-                state.scattered = scattered;
-            }
-        }
     }
 }
 

@@ -7,17 +7,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
 use crate::cluster::storage::outputs::FINISHED_WHILE_LOST;
 use crate::cluster::{
-    AttemptRecord, Cluster, Observation, Outcome, StopRequest, Sweep, SweepState, TrialMetrics,
-    TrialState,
+    AttemptRecord, Cluster, Observation, Outcome, StopRequest, Sweep, SweepState, TrialState,
 };
 use crate::id::{Attempt, AttemptId, TrialId, WallMs};
 use crate::messages::effect::{Effect, Refusal};
 use crate::model::fault::{AttemptEnd, LostCause};
 use crate::model::place::Place;
+use crate::model::trial_values::ValuesAtLoss;
 
 const WARNING_TOPIC: &str = "first-copy-kept";
 const WARNING: &str = "a lost worker came back with a trial that had started again elsewhere. The first copy was ahead, so it was kept. \
@@ -26,32 +24,18 @@ The values of the other copy do not count, and its files are among the trial's a
 /// The overruled attempts of each trial, by trial number.
 pub(crate) type Overruled = BTreeMap<u32, BTreeSet<Attempt>>;
 
-/// What later attempts may change in a trial without storing a checkpoint. The log stores this type
-/// with postcard, so the type must never change.
-#[derive(Serialize, Deserialize)]
-struct ValuesAtLoss {
-    observations: Vec<Observation>,
-    value: Option<f64>,
-    metrics: Option<TrialMetrics>,
-    exact: bool,
-    shifted_ms: i64,
-}
-
 impl Cluster {
-    /// The `values` for [`Command::ReinstateAttempt`], if a trial has just lost its worker.
-    ///
-    /// [`Command::ReinstateAttempt`]: crate::messages::command::Command::ReinstateAttempt
-    pub(crate) fn values_at_loss(&self, id: TrialId) -> Option<Vec<u8>> {
+    /// The `values` of a later `Command::ResumeAttempt`, if a trial has just lost its worker.
+    pub(crate) fn values_at_loss(&self, id: TrialId) -> Option<ValuesAtLoss> {
         let sweep = self.sweep(id.sweep)?;
         let trial = sweep.live_trial(id.number)?;
-        let values = ValuesAtLoss {
+        Some(ValuesAtLoss {
             observations: trial.observations.clone(),
             value: trial.value,
             metrics: sweep.metrics_of(id.number).cloned(),
             exact: trial.exact,
             shifted_ms: trial.shifted_ms,
-        };
-        postcard::to_stdvec(&values).ok()
+        })
     }
 
     /// Whether an attempt was lost with its worker, and its trial has restarted, but has no result
@@ -78,7 +62,7 @@ impl Cluster {
     pub(in crate::cluster) fn reinstate_attempt(
         &mut self,
         members: &[(AttemptId, Place)],
-        values: &[u8],
+        values: ValuesAtLoss,
         at: WallMs,
     ) -> Outcome {
         let (member, _) = members.first().ok_or(Refusal::NoSuchWorker)?;
@@ -89,7 +73,6 @@ impl Cluster {
         }
 
         let refusal = || Refusal::wrong_state("changed", "continue the attempt");
-        let values: ValuesAtLoss = postcard::from_bytes(values).map_err(|_| refusal())?;
         self.check_places_are_free(members)?;
 
         let index = self.applied;
@@ -117,13 +100,13 @@ impl Cluster {
 impl Sweep {
     /// Whether an attempt has lost against an earlier attempt that came back with its worker.
     pub fn is_overruled(&self, number: u32, attempt: Attempt) -> bool {
-        let overruled = self.named.overruled.get(&number);
+        let overruled = self.overruled.get(&number);
         overruled.is_some_and(|overruled| overruled.contains(&attempt.without_member()))
     }
 
     pub fn overruled_attempts(&self, number: u32) -> BTreeSet<AttemptId> {
         let trial = self.id_of(number);
-        let attempts = self.named.overruled.get(&number).into_iter().flatten();
+        let attempts = self.overruled.get(&number).into_iter().flatten();
         attempts
             .map(|&attempt| AttemptId { trial, attempt })
             .collect()
@@ -151,7 +134,6 @@ impl Sweep {
             Some((_, AttemptEnd::Lost(LostCause::WorkerGone)))
         ) && !self.is_overruled(trial.number, first.attempt);
         let has_old_program = self
-            .named
             .program_replaced
             .is_some_and(|replaced| first.started < replaced);
 
@@ -223,14 +205,8 @@ impl Sweep {
         trial.stop_request = None;
         self.set_state(number, TrialState::Pending);
 
-        self.named
-            .outputs
-            .change_winner(number, winner.attempt, &losers);
-        self.named
-            .overruled
-            .entry(number)
-            .or_default()
-            .extend(losers);
+        self.outputs.change_winner(number, winner.attempt, &losers);
+        self.overruled.entry(number).or_default().extend(losers);
         self.diagnostics
             .withdraw_warning(number, FINISHED_WHILE_LOST);
         self.diagnostics

@@ -15,12 +15,12 @@ impl Cluster {
     /// The lost workers that have neither come back nor been removed, oldest first. Workers of
     /// pools are not among them.
     pub fn lost_workers(&self) -> &[LostWorker] {
-        &self.named.lost_workers
+        &self.lost_workers
     }
 
     /// The alerts that webhooks have accepted, and whose ends the webhooks do not know yet.
     pub fn sent_alerts(&self) -> &BTreeMap<SentAlertId, String> {
-        &self.named.sent_alerts
+        &self.sent_alerts
     }
 
     pub(in crate::cluster) fn record_loss(
@@ -33,7 +33,7 @@ impl Cluster {
         let info = state.info.clone();
         self.forget_losses_of(&info);
 
-        let lost = &mut self.named.lost_workers;
+        let lost = &mut self.lost_workers;
         lost.push(LostWorker { info, reason, at });
         if lost.len() > LOST_WORKERS_MAX {
             lost.remove(0);
@@ -42,20 +42,20 @@ impl Cluster {
     }
 
     pub(in crate::cluster) fn forget_loss(&mut self, worker: WorkerId) {
-        let lost = &mut self.named.lost_workers;
+        let lost = &mut self.lost_workers;
         lost.retain(|lost| lost.info.worker != worker);
     }
 
     /// Forgets the losses of this worker, and of earlier processes with its name.
     pub(in crate::cluster) fn forget_losses_of(&mut self, info: &WorkerInfo) {
-        let lost = &mut self.named.lost_workers;
+        let lost = &mut self.lost_workers;
         lost.retain(|lost| lost.info.worker != info.worker && lost.info.name != info.name);
     }
 
     pub(in crate::cluster) fn record_alert(&mut self, id: SentAlertId, alert: Option<String>) {
         match alert {
-            Some(alert) => self.named.sent_alerts.insert(id, alert),
-            None => self.named.sent_alerts.remove(&id),
+            Some(alert) => self.sent_alerts.insert(id, alert),
+            None => self.sent_alerts.remove(&id),
         };
     }
 }

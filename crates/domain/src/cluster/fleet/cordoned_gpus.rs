@@ -2,7 +2,7 @@
 //!
 //! A cordon belongs to a worker, so the state also records which GPUs each cordon covers. A worker
 //! that joins with one of these GPUs gets a copy of the cordon. The functions here decide on the
-//! commands for that, because older coordinators must apply the same changes.
+//! commands for that.
 
 use std::collections::BTreeSet;
 
@@ -54,7 +54,7 @@ impl Cluster {
             return Vec::new();
         };
 
-        let others = self.named.cordoned_gpus.iter().filter(|other| {
+        let others = self.cordoned_gpus.iter().filter(|other| {
             other.device.is_some() && other.ids == own.ids && !other.is_of(worker, Some(device))
         });
         let reopen = |other: &CordonedGpus| Command::Reopen {
@@ -112,7 +112,7 @@ impl Cluster {
         let device = gpus.device.as_deref();
         // A user may have lifted the cordon since the command was proposed.
         if self.cordon(gpus.worker, device).is_some() {
-            let all = &mut self.named.cordoned_gpus;
+            let all = &mut self.cordoned_gpus;
             all.retain(|earlier| !earlier.is_of(gpus.worker, device));
             all.push(gpus);
         }
@@ -125,7 +125,7 @@ impl Cluster {
         worker: WorkerId,
         device: Option<&str>,
     ) -> Vec<CordonedGpus> {
-        let all = &mut self.named.cordoned_gpus;
+        let all = &mut self.cordoned_gpus;
         all.retain(|gpus| !gpus.is_of(worker, device));
         let is_copy =
             |gpus: &mut CordonedGpus| device.is_none() && gpus.copied_from == Some(worker);
@@ -133,7 +133,7 @@ impl Cluster {
     }
 
     pub(super) fn move_cordoned_gpus(&mut self, from: WorkerId, to: WorkerId) {
-        for gpus in &mut self.named.cordoned_gpus {
+        for gpus in &mut self.cordoned_gpus {
             let workers = [Some(&mut gpus.worker), gpus.copied_from.as_mut()];
             for worker in workers.into_iter().flatten().filter(|id| **id == from) {
                 *worker = to;
@@ -142,7 +142,7 @@ impl Cluster {
     }
 
     fn cordoned_gpus(&self, worker: WorkerId, device: Option<&str>) -> Option<&CordonedGpus> {
-        let mut all = self.named.cordoned_gpus.iter();
+        let mut all = self.cordoned_gpus.iter();
         all.find(|gpus| gpus.is_of(worker, device))
     }
 

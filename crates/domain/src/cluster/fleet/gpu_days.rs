@@ -17,10 +17,7 @@ const SPAN_DAYS_MAX: u64 = 366;
 
 /// GPU time by day and user. Clones of the state share the entry of each day.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct GpuDays(
-    #[serde(with = "crate::cluster::snapshot::named_fields::compact")]
-    BTreeMap<Day, Arc<BTreeMap<User, GpuTime>>>,
-);
+pub(crate) struct GpuDays(BTreeMap<Day, Arc<BTreeMap<User, GpuTime>>>);
 
 impl GpuDays {
     pub(crate) fn add(&mut self, day: Day, user: User, time: GpuTime) {

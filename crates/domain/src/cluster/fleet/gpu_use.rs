@@ -72,24 +72,19 @@ impl GpuUse {
 /// The workers on which a command may start or end attempts, and the command's timestamp.
 pub(in crate::cluster) fn affected_workers(command: &Command) -> Option<(Vec<WorkerId>, WallMs)> {
     Some(match command {
-        Command::StartAttempt { slot, at, .. } | Command::JoinAttempt { slot, at, .. } => {
-            (vec![slot.worker], *at)
-        }
-        Command::StartGroup { slots, at, .. } => {
-            (slots.iter().map(|slot| slot.worker).collect(), *at)
-        }
-        Command::StartScattered { places, at, .. } => {
-            (places.iter().map(|place| place.worker).collect(), *at)
-        }
-        Command::ResumeAttempt { members, at } | Command::ReinstateAttempt { members, at, .. } => {
+        Command::StartAttempt { members, at, .. } => (
+            members.iter().map(|slots| slots.first().worker).collect(),
+            *at,
+        ),
+        Command::JoinAttempt { slot, at, .. } => (vec![slot.worker], *at),
+        Command::ResumeAttempt { members, at, .. } => {
             let (_, place) = members.first()?;
             (vec![place.worker], *at)
         }
         Command::Report { worker, at, .. }
         | Command::ReleaseSlot { worker, at, .. }
-        | Command::Lose { worker, at }
-        | Command::LoseMembers { worker, at, .. }
-        | Command::EndJob { worker, at } => (vec![*worker], *at),
+        | Command::Lose { worker, at, .. }
+        | Command::LoseMembers { worker, at, .. } => (vec![*worker], *at),
         _ => return None,
     })
 }
@@ -113,7 +108,7 @@ impl Cluster {
 
     /// The GPU time of each day, up to `at`.
     pub(crate) fn gpu_days(&self, at: WallMs) -> GpuDays {
-        let mut days = self.named.gpu_days.clone();
+        let mut days = self.gpu_days.clone();
         for meter in self.fleet.gpu_use.meters.values() {
             meter.add_to_days(&mut days, at);
         }
@@ -126,7 +121,7 @@ impl Cluster {
 
     pub(in crate::cluster) fn record_gpu_loads(&mut self, loads: Vec<MeasuredLoad>, at: WallMs) {
         for load in loads {
-            self.named.gpu_days.add(load.day, load.user, load.time);
+            self.gpu_days.add(load.day, load.user, load.time);
         }
         // Read all meters now. After an outage of the coordinator, the start of each meter moves
         // forward. Hours that were not yet recorded would move too, perhaps to a later day.
@@ -150,7 +145,7 @@ impl Cluster {
 
     /// Adds the reading of a worker's meter to the totals, and restarts the meter with what runs on
     /// the worker now.
-    pub(in crate::cluster) fn read_gpu_meter(&mut self, id: WorkerId, at: WallMs) {
+    pub(crate) fn read_gpu_meter(&mut self, id: WorkerId, at: WallMs) {
         let has_gpus = |worker: &&WorkerState| worker.info.slots.iter().any(|s| s.device != "cpu");
         let mut shares = BTreeMap::new();
         let worker = self.worker(id).filter(has_gpus);
@@ -163,27 +158,13 @@ impl Cluster {
         let mut since = at;
         if let Some(meter) = meters.remove(&id) {
             meter.add_to(totals, at);
-            meter.add_to_days(&mut self.named.gpu_days, at);
+            meter.add_to_days(&mut self.gpu_days, at);
             // Do not count any time twice if the clock of a new leader is behind.
             since = since.max(meter.since);
         }
 
         if !shares.is_empty() {
             meters.insert(id, Meter { since, shares });
-        }
-    }
-
-    /// Starts the meters after loading a snapshot of an earlier version, which has no meters. Each
-    /// meter begins at the start time of the newest attempt on its worker.
-    pub(in crate::cluster) fn start_meters(&mut self) {
-        let newest_start = |worker: &WorkerState| {
-            let records = worker
-                .attempts()
-                .filter_map(|(_, id)| self.current(id)?.history.last());
-            Some((worker.id(), records.map(|record| record.started).max()?))
-        };
-        for (worker, at) in self.workers().filter_map(newest_start).collect::<Vec<_>>() {
-            self.read_gpu_meter(worker, at);
         }
     }
 }

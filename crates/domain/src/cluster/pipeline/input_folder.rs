@@ -69,21 +69,6 @@ impl InputFolder {
         Ok((folder, warnings))
     }
 
-    /// Removes what workers up to version 0.5.0 cannot read. Returns the paths that have changed.
-    pub fn drop_modes_and_empty_folders(&mut self) -> Vec<String> {
-        let mut changed = Vec::new();
-        self.0.retain(|path, content| {
-            if matches!(content, Content::Executable(_) | Content::EmptyFolder) {
-                changed.push(path.clone());
-            }
-            if let Content::Executable(spans) = content {
-                *content = Content::Spans(std::mem::take(spans));
-            }
-            *content != Content::EmptyFolder
-        });
-        changed
-    }
-
     /// The size of the folder in bytes, if each entry takes `overhead` bytes more than its content.
     pub fn bytes(&self, overhead: u64) -> u64 {
         let size = |content: &Content| match content {

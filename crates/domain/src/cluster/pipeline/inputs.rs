@@ -21,8 +21,7 @@ pub(super) const PARAMETERS: &str = "parameters.json";
 /// The warnings about an input, as topics and texts.
 pub type InputWarnings = Vec<(String, String)>;
 
-/// An entry of `inputs`, as resolved when the step became ready. This struct is stored with
-/// postcard, so its fields must never change.
+/// An entry of `inputs`, as resolved when the step became ready.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Input {
     /// The name of a sweep, of a trial, or of a checkpoint.
@@ -245,7 +244,7 @@ impl Cluster {
             for (index, gap) in sweep.gaps(trial, request).into_iter().enumerate() {
                 let problem = gap.problem;
                 match gap.remedy {
-                    Some(remedy) if self.named.checks_inputs => {
+                    Some(remedy) if self.checks_inputs => {
                         return Err(format!("{key} is incomplete: {problem}; {remedy}"));
                     }
                     _ => warnings.push((
@@ -267,7 +266,7 @@ impl Cluster {
 
     /// See [`Command::CheckInputs`](crate::messages::command::Command::CheckInputs).
     pub fn checks_inputs(&self) -> bool {
-        self.named.checks_inputs
+        self.checks_inputs
     }
 
     pub(in crate::cluster) fn warn_of_inputs(
@@ -349,7 +348,7 @@ impl Cluster {
     fn final_outputs(&self, sweep: &Sweep, trial: &Trial) -> Result<Vec<FileSet>, String> {
         let last_fresh_start = trial.history.iter().rfind(|record| record.from_step == 0);
         let mut sets: Vec<&StoredSet> = sweep.outputs(trial.number).iter().collect();
-        let first = if self.named.checks_inputs {
+        let first = if self.checks_inputs {
             let attempts = ResultAttempts::of(sweep, trial);
             sets.retain(|set| attempts.contains(set.attempt.without_member()));
             // The files of a lost attempt may arrive after those of the next attempt.

@@ -76,7 +76,7 @@ fn record_of(trial: &Trial, attempt: Attempt) -> Option<&AttemptRecord> {
 impl Sweep {
     /// The attempt whose work `attempt` has continued. `None` if it has started from nothing.
     fn continued_from(&self, trial: &Trial, attempt: Attempt) -> Option<Attempt> {
-        let recorded = &self.named.lineage.continued_from;
+        let recorded = &self.lineage.continued_from;
         if let Some(earlier) = recorded.get(&(trial.number, attempt)) {
             return Some(*earlier);
         }
@@ -95,14 +95,14 @@ impl Sweep {
     }
 
     pub(super) fn deleted_checkpoint(&self, number: u32) -> Option<u64> {
-        self.named.lineage.deleted_checkpoints.get(&number).copied()
+        self.lineage.deleted_checkpoints.get(&number).copied()
     }
 }
 
 impl Cluster {
     /// Must be called when an attempt has just started.
     pub(in crate::cluster) fn record_start(&mut self, id: AttemptId) {
-        if !self.named.checks_inputs {
+        if !self.checks_inputs {
             return;
         }
         let number = id.trial.number;
@@ -117,21 +117,21 @@ impl Cluster {
         };
 
         // The new attempt saves its own checkpoints, and copies all outputs in place again.
-        sweep.named.lineage.deleted_checkpoints.remove(&number);
+        sweep.lineage.deleted_checkpoints.remove(&number);
         sweep.diagnostics.withdraw_warning(number, UNCOPIED_OUTPUTS);
         if let Some(writer) = writer
             && sweep.spec.program.is_some()
         {
-            let continued_from = &mut sweep.named.lineage.continued_from;
+            let continued_from = &mut sweep.lineage.continued_from;
             continued_from.insert((number, id.attempt), writer);
         }
     }
 
     pub(in crate::cluster) fn record_deleted_checkpoint(&mut self, id: TrialId, step: u64) {
-        if self.named.checks_inputs
+        if self.checks_inputs
             && let Ok(sweep) = self.sweep_mut(id.sweep)
         {
-            let deleted = &mut sweep.named.lineage.deleted_checkpoints;
+            let deleted = &mut sweep.lineage.deleted_checkpoints;
             deleted.entry(id.number).or_insert(step);
         }
     }

@@ -31,7 +31,6 @@ pub(crate) struct StepState {
     hand_over: Option<String>,
     /// The step holds its own references to the blobs of these inputs, so the step can be retried
     /// or repeated after its predecessors are deleted.
-    #[serde(with = "crate::cluster::snapshot::named_fields::compact")]
     inputs: Arc<BTreeMap<String, Input>>,
     /// Why the step cannot start, although its predecessors have succeeded.
     obstacle: Option<String>,
@@ -60,28 +59,27 @@ impl Sweep {
     /// Whether the sweep may not create trials yet, because it waits for steps in `after` or
     /// `inputs`.
     pub fn awaits_steps(&self) -> bool {
-        self.named.step.stage != Stage::Started
+        self.step.stage != Stage::Started
     }
 
     /// The upstream steps, including this step's hand-over job, if any. Some of these sweeps may
     /// have been deleted.
     pub fn predecessors(&self) -> impl Iterator<Item = SweepId> {
-        self.named.step.predecessors.keys().copied()
+        self.step.predecessors.keys().copied()
     }
 
     pub fn downstream_steps(&self) -> impl Iterator<Item = SweepId> {
-        self.named.step.followers.iter().copied()
+        self.step.followers.iter().copied()
     }
 
     /// The step's resolved inputs. Empty until the step's predecessors have succeeded.
     pub fn inputs(&self) -> &BTreeMap<String, Input> {
-        &self.named.step.inputs
+        &self.step.inputs
     }
 
     /// The predecessors whose results this step has not taken yet.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = SweepId> {
-        self.named
-            .step
+        self.step
             .predecessors
             .iter()
             .filter(|(_, ended)| ended.is_none())
@@ -90,20 +88,19 @@ impl Sweep {
 
     /// The hand-over job for which the step waits.
     pub(super) fn hand_over_job(&self) -> Option<SweepId> {
-        match self.named.step.stage {
+        match self.step.stage {
             Stage::HandingOver(job) => Some(job),
             _ => None,
         }
     }
 
     pub(crate) fn obstacle(&self) -> Option<&str> {
-        self.named.step.obstacle.as_deref()
+        self.step.obstacle.as_deref()
     }
 
     /// Whether a predecessor has run again since this step took the predecessor's results.
     pub(crate) fn is_outdated_by(&self, predecessor: &Sweep) -> bool {
-        self.named
-            .step
+        self.step
             .predecessors
             .get(&predecessor.id)
             .is_some_and(|ended_when_taken| {
@@ -125,13 +122,21 @@ impl Cluster {
         visited
     }
 
-    pub(in crate::cluster) fn submit_steps(&mut self, steps: Vec<NewStep>, at: WallMs) -> Outcome {
+    /// Creates all of the steps, or none.
+    pub(super) fn create_steps(&mut self, steps: Vec<NewStep>, at: WallMs) -> Outcome {
         let first = self.sweeps.next;
         let mut effects = Vec::new();
         for step in steps {
             let id = SweepId(self.sweeps.next);
-            let created = self.create_sweep(step.request, step.name, &step.spec, step.dataset, at);
-            match self.record_origin(created, step.origin) {
+            let created = self.create_sweep(
+                step.request,
+                step.name,
+                &step.spec,
+                step.dataset,
+                Some(step.origin),
+                at,
+            );
+            match created {
                 Ok(created) => effects.extend(created),
                 Err(refusal) => {
                     for created in first..id.0 {
@@ -143,7 +148,7 @@ impl Cluster {
 
             // A repeated request creates no sweep.
             if let Ok(sweep) = self.sweep_mut(id) {
-                sweep.named.step.hand_over = step.hand_over;
+                sweep.step.hand_over = step.hand_over;
             }
         }
         Ok(effects)
@@ -175,7 +180,7 @@ impl Cluster {
         if let Some(name) = &spec.step.inputs_of
             && !spec.step.inputs.is_empty()
         {
-            step.inputs = Arc::clone(&find(name)?.named.step.inputs);
+            step.inputs = Arc::clone(&find(name)?.step.inputs);
             // The hand-over job reads the built-in models from their checkpoints.
             if spec.step.hands_over {
                 Arc::make_mut(&mut step.inputs).retain(|_, input| !input.is_exported);
@@ -188,22 +193,22 @@ impl Cluster {
         let Some(sweep) = self.sweeps.all.get(&id) else {
             return;
         };
-        let step = sweep.named.step.clone();
+        let step = sweep.step.clone();
 
         self.library.blobs.add_references(&step.digests());
         for predecessor in step.predecessors.keys() {
             if let Ok(sweep) = self.sweep_mut(*predecessor) {
-                sweep.named.step.followers.insert(id);
+                sweep.step.followers.insert(id);
             }
         }
     }
 
     pub(in crate::cluster) fn unlink_step(&mut self, deleted: &Sweep) {
-        self.library.blobs.release(&deleted.named.step.digests());
+        self.library.blobs.release(&deleted.step.digests());
         self.forget_step(deleted);
         for predecessor in deleted.predecessors() {
             if let Ok(sweep) = self.sweep_mut(predecessor) {
-                sweep.named.step.followers.remove(&deleted.id);
+                sweep.step.followers.remove(&deleted.id);
             }
         }
     }
@@ -221,14 +226,14 @@ impl Cluster {
             let mut spec = Spec::clone(&step.spec);
             spec.step.rename(names);
             step.set_spec(spec);
-            step.named.step.predecessors.remove(&from);
-            step.named.step.predecessors.insert(to, None);
+            step.step.predecessors.remove(&from);
+            step.step.predecessors.insert(to, None);
         }
         if let Ok(sweep) = self.sweep_mut(from) {
-            sweep.named.step.followers.remove(&follower);
+            sweep.step.followers.remove(&follower);
         }
         if let Ok(sweep) = self.sweep_mut(to) {
-            sweep.named.step.followers.insert(follower);
+            sweep.step.followers.insert(follower);
         }
     }
 
@@ -334,7 +339,7 @@ impl Cluster {
             let mut step = step.clone();
             match self.start_step(&mut step) {
                 Ok(created) => effects.extend(created),
-                Err(obstacle) => step.named.step.obstacle = Some(obstacle),
+                Err(obstacle) => step.step.obstacle = Some(obstacle),
             }
             self.sweeps.insert(step, self.applied);
         }
@@ -356,7 +361,7 @@ impl Cluster {
 
     /// Resolves the inputs of a ready step, and starts the step or its hand-over job.
     fn start_step(&mut self, step: &mut Sweep) -> Result<Vec<Effect>, String> {
-        let inputs = match step.named.step.stage {
+        let inputs = match step.step.stage {
             Stage::HandingOver(_) if step.spec.awaits_rows() => {
                 return Err("its rows were not imported".to_owned());
             }
@@ -367,7 +372,7 @@ impl Cluster {
             _ => self.inputs_from_predecessors(step)?,
         };
 
-        let state = &mut step.named.step;
+        let state = &mut step.step;
         let earlier = state.digests();
         state.inputs = Arc::new(inputs);
         self.library.blobs.add_references(&state.digests());
@@ -394,7 +399,7 @@ impl Cluster {
         self.sweeps.insert(step.clone(), self.applied);
 
         let id = SweepId(self.sweeps.next);
-        let state = &mut step.named.step;
+        let state = &mut step.step;
         let at = state
             .predecessors
             .values()
@@ -405,12 +410,13 @@ impl Cluster {
             format!("inputs-of-{}", step.name),
             spec,
             None,
+            None,
             at,
         )?;
 
         let job = self.sweep_mut(id)?;
         job.owner.clone_from(&step.owner);
-        job.named.step.followers.insert(step.id);
+        job.step.followers.insert(step.id);
         state.predecessors.insert(id, None);
         state.hand_over = None;
         state.stage = Stage::HandingOver(id);

@@ -54,20 +54,20 @@ pub enum HoldEnd {
 
 impl Sweep {
     pub fn submitted_settings(&self) -> &Submitted {
-        &self.named.fingerprint.submitted
+        &self.fingerprint.submitted
     }
 
     pub(crate) fn file_record(&self) -> Option<&FileRecord> {
-        self.named.fingerprint.files.as_deref()
+        self.fingerprint.files.as_deref()
     }
 
     /// The earlier sweep that has the results of this sweep's step.
     pub fn kept_step(&self) -> Option<SweepId> {
-        self.named.fingerprint.kept
+        self.fingerprint.kept
     }
 
     pub(crate) fn is_overwritten(&self) -> bool {
-        self.named.fingerprint.is_overwritten
+        self.fingerprint.is_overwritten
     }
 
     /// Whether the step has taken the results of its predecessors.
@@ -98,7 +98,7 @@ impl Sweep {
 }
 
 impl Cluster {
-    pub(in crate::cluster) fn submit_pipeline(
+    pub(in crate::cluster) fn submit_steps(
         &mut self,
         steps: Vec<(NewStep, StepOrigin)>,
         cancelled: &[SweepId],
@@ -107,7 +107,7 @@ impl Cluster {
         let first = self.sweeps.next;
         let (steps, origins): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
         let requests: Vec<u64> = steps.iter().map(|step| step.request).collect();
-        let mut effects = self.submit_steps(steps, at)?;
+        let mut effects = self.create_steps(steps, at)?;
 
         for (request, origin) in requests.into_iter().zip(origins) {
             let id = self.sweep_requested(request).map(|sweep| sweep.id);
@@ -116,14 +116,14 @@ impl Cluster {
                 continue;
             };
             let sweep = self.sweep_mut(id)?;
-            sweep.named.fingerprint.submitted = Arc::new(origin.submitted);
+            sweep.fingerprint.submitted = Arc::new(origin.submitted);
             let hold = Hold {
                 replaced: origin.replaced,
                 candidates: origin.candidates,
             };
             if hold != Hold::default() {
-                sweep.named.step.wait();
-                self.named.held_steps.insert(id, hold);
+                sweep.step.wait();
+                self.held_steps.insert(id, hold);
             }
         }
 
@@ -134,7 +134,7 @@ impl Cluster {
     /// The files of a deleted step in place stay in the folder, so its earlier sweeps must not
     /// count as the newest again.
     pub(super) fn forget_step(&mut self, deleted: &Sweep) {
-        self.named.held_steps.remove(&deleted.id);
+        self.held_steps.remove(&deleted.id);
         let Some(start) = deleted.last_start_in_place() else {
             return;
         };
@@ -149,7 +149,7 @@ impl Cluster {
         let earlier: Vec<SweepId> = self.sweeps().filter(is_earlier).map(|one| one.id).collect();
         for id in earlier {
             if let Ok(sweep) = self.sweep_mut(id) {
-                sweep.named.fingerprint.is_overwritten = true;
+                sweep.fingerprint.is_overwritten = true;
             }
         }
     }
@@ -181,7 +181,7 @@ impl Cluster {
             return;
         }
         let starts_over = is_from_nothing && sweep.spec.search.is_none();
-        let record = sweep.named.fingerprint.files.get_or_insert_default();
+        let record = sweep.fingerprint.files.get_or_insert_default();
         Arc::make_mut(record).add(id.trial.number, report, starts_over);
     }
 
@@ -193,7 +193,7 @@ impl Cluster {
             let predecessor = self.sweep(self.sweep_named(name)?)?;
             (!step.is_outdated_by(predecessor)).then(|| (key, name.to_owned()))
         });
-        let equal = step.named.fingerprint.equal_inputs.iter();
+        let equal = step.fingerprint.equal_inputs.iter();
         let equal = equal.filter_map(|(key, id, ended)| {
             let predecessor = self.sweep(*id)?;
             (predecessor.ended == *ended).then(|| (key.clone(), predecessor.name.clone()))
@@ -202,11 +202,11 @@ impl Cluster {
     }
 
     pub(crate) fn is_held(&self, step: SweepId) -> bool {
-        self.named.held_steps.contains_key(&step)
+        self.held_steps.contains_key(&step)
     }
 
     pub(crate) fn candidates_of(&self, step: SweepId) -> impl Iterator<Item = &Sweep> {
-        let holds = self.named.held_steps.get(&step).into_iter();
+        let holds = self.held_steps.get(&step).into_iter();
         holds
             .flat_map(|hold| &hold.candidates)
             .filter_map(|id| self.sweep(*id))
@@ -214,13 +214,13 @@ impl Cluster {
 
     /// Whether the inputs of a step are still to be compared with those of earlier sweeps.
     pub(crate) fn awaits_comparison(&self, step: SweepId) -> bool {
-        let hold = self.named.held_steps.get(&step);
+        let hold = self.held_steps.get(&step);
         hold.is_some_and(|hold| !hold.candidates.is_empty())
     }
 
     /// A sweep that `step` replaces, and that may still run.
     pub(crate) fn unended_replaced(&self, step: SweepId) -> Option<&Sweep> {
-        let replaced = &self.named.held_steps.get(&step)?.replaced;
+        let replaced = &self.held_steps.get(&step)?.replaced;
         let mut sweeps = replaced.iter().filter_map(|id| self.sweep(*id));
         sweeps.find(|sweep| sweep.may_still_run())
     }
@@ -245,7 +245,7 @@ impl Cluster {
                 .filter_map(|id| Some((*id, self.inputs_to_compare(step, self.sweep(*id)?)?)));
             Some((*id, HoldEnd::Compare(candidates.collect())))
         };
-        self.named.held_steps.iter().filter_map(end_of).collect()
+        self.held_steps.iter().filter_map(end_of).collect()
     }
 
     /// The names of the inputs that `step` gets from other results than `candidate` did. `None` if
@@ -278,7 +278,7 @@ impl Cluster {
             StepAction::Continue { submitted } => self.continue_step(id, submitted, at),
             StepAction::Keep { candidate } => self.keep_step(id, candidate, at),
             StepAction::Replace => {
-                let hold = self.named.held_steps.get_mut(&id).ok_or_else(stale)?;
+                let hold = self.held_steps.get_mut(&id).ok_or_else(stale)?;
                 let candidates = std::mem::take(&mut hold.candidates);
                 hold.replaced.extend(&candidates);
                 Ok(self.cancel_steps(&candidates, at))
@@ -287,7 +287,7 @@ impl Cluster {
                 if self.awaits_comparison(id) || self.unended_replaced(id).is_some() {
                     return Err(Refusal::wrong_state("waiting", "start"));
                 }
-                self.named.held_steps.remove(&id).ok_or_else(stale)?;
+                self.held_steps.remove(&id).ok_or_else(stale)?;
                 Ok(vec![Effect::SweepExtended { sweep: id }])
             }
         }
@@ -315,7 +315,7 @@ impl Cluster {
             return Err(Refusal::wrong_state("ending", "continue"));
         }
         if !sweep.submitted_settings().is_empty() {
-            sweep.named.fingerprint.submitted = Arc::new(submitted);
+            sweep.fingerprint.submitted = Arc::new(submitted);
         }
 
         let job = sweep.hand_over_job();
@@ -384,7 +384,7 @@ impl Cluster {
     fn keep_step(&mut self, id: SweepId, candidate: SweepId, at: WallMs) -> Outcome {
         let step = self.sweep(id).ok_or(Refusal::NoSuchSweep)?.clone();
         let kept = self.sweep(candidate).ok_or(Refusal::NoSuchSweep)?;
-        let hold = self.named.held_steps.get(&id).cloned().unwrap_or_default();
+        let hold = self.held_steps.get(&id).cloned().unwrap_or_default();
         let is_open = matches!(step.state, SweepState::Running | SweepState::Paused);
         if !is_open
             || !hold.candidates.contains(&candidate)
@@ -411,7 +411,7 @@ impl Cluster {
                 Some((source.key(), predecessor.id, predecessor.ended))
             })
             .collect();
-        let fingerprint = &mut self.sweep_mut(candidate)?.named.fingerprint;
+        let fingerprint = &mut self.sweep_mut(candidate)?.fingerprint;
         fingerprint.equal_inputs.extend(equal_inputs);
 
         let names = BTreeMap::from([(step.name.clone(), name.clone())]);
@@ -427,9 +427,9 @@ impl Cluster {
             .collect();
         effects.extend(self.cancel_steps(&others, at));
 
-        self.named.held_steps.remove(&id);
+        self.held_steps.remove(&id);
         let step = self.sweep_mut(id)?;
-        step.named.fingerprint.kept = Some(candidate);
+        step.fingerprint.kept = Some(candidate);
         step.state = SweepState::Completed;
         step.reason = Some(format!("did not run, because {name} had the same inputs"));
         step.running_since = None;

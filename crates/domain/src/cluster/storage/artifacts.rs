@@ -153,11 +153,12 @@ mod tests {
         let text = "kind: sweep\nversion: 1\nname: a\nmodel: { kind: noop }\n";
         let spec = crate::spec::check(text.as_bytes(), &[]).unwrap();
         let at = WallMs(1);
-        let create = Command::CreateSweep {
+        let create = Command::SubmitSweep {
             request: 1,
             name: "a".to_owned(),
             spec: spec.canonical(),
             dataset: None,
+            origin: Default::default(),
             at,
         };
         apply(&mut cluster, create);

@@ -133,13 +133,14 @@ mod tests {
             version("old").short(),
             version("valid").hex()
         );
-        let submit = Command::CreateSweep {
+        let submit = Command::SubmitSweep {
             request: 1,
             name: "s".to_owned(),
             spec: crate::spec::check(text.as_bytes(), &[])
                 .unwrap()
                 .canonical(),
             dataset: Some(version("old")),
+            origin: Default::default(),
             at: WallMs(0),
         };
         cluster.apply(LogIndex(1), submit);

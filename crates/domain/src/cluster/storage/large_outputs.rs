@@ -1,8 +1,8 @@
 //! Tracks large files, and notes on files that were not kept. Large files are a program's outputs
 //! beyond the usual limit of 100 files and 100 MB. Only the best trial keeps them.
 //!
-//! Workers up to version 0.3.0 list their files in events. This module handles those events, from
-//! old workers and from old logs. `outputs.rs` handles the files of later workers.
+//! Workers up to version 0.3.0 list their files in events. This module handles those events in old
+//! logs. `outputs.rs` handles the files of later workers.
 
 use std::collections::BTreeMap;
 
@@ -62,12 +62,6 @@ impl LargeOutputs {
 }
 
 impl Sweep {
-    /// Whether this is a large file, which a trial keeps only until a better trial overtakes it.
-    pub(crate) fn is_large_file(&self, number: u32, name: &str, digest: Digest) -> bool {
-        let large = self.large_outputs.large.get(&number);
-        large.and_then(|large| large.get(name)) == Some(&digest)
-    }
-
     /// See [`StartOrder::large_files_from`](crate::messages::order::StartOrder::large_files_from).
     pub(crate) fn large_files_from(&self, trial: &Trial) -> Option<f64> {
         if self.spec.program.is_none() || self.spec.is_server() {

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Artifact, Blobs, Outcome};
 use crate::dataset::{BlobRef, DatasetManifest, PreparedManifest};
-use crate::id::{Digest, SweepId, TrialId, WallMs};
+use crate::id::{Digest, TrialId, WallMs};
 use crate::messages::effect::{Effect, Refusal};
-use crate::model::origin::Origin;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Library {
     /// Manifests of dataset versions as canonical JSON, by digest.
     pub(in crate::cluster) versions: BTreeMap<Digest, Arc<str>>,
@@ -24,23 +24,15 @@ pub struct Library {
     /// Segments with the metrics of trials, keyed by the number of the journal from which each
     /// segment was made.
     pub(in crate::cluster) segments: BTreeMap<u64, BlobRef>,
-    /// How each sweep was submitted. This data belongs to [`crate::cluster::Sweep`], but stays here
-    /// because the snapshot format has it here.
-    pub(in crate::cluster) origins: BTreeMap<SweepId, Origin>,
     pub(in crate::cluster) artifacts: BTreeMap<TrialId, BTreeMap<String, Artifact>>,
     /// Where a version came from, by dataset name and version. Has an entry only if the version's
     /// manifest names a different source.
     pub(in crate::cluster) sources: BTreeMap<(String, Digest), String>,
-    /// Name of the dataset that was added last. Snapshots store this field after the state.
-    #[serde(skip)]
+    /// Name of the dataset that was added last.
     pub(in crate::cluster) newest: Option<String>,
-    /// The creator of each dataset, if the creator used a named token. Snapshots store this field
-    /// in a section.
-    #[serde(skip)]
+    /// The creator of each dataset, if the creator used a named token.
     pub(in crate::cluster) owners: BTreeMap<String, String>,
-    /// When the newest version of each dataset last changed. Snapshots store this field in a
-    /// section.
-    #[serde(skip)]
+    /// When the newest version of each dataset last changed.
     pub(in crate::cluster) updated: BTreeMap<String, WallMs>,
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Outputs {
 #[serde(default, deny_unknown_fields)]
 struct TrialOutputs {
     /// The stored sets of files, oldest first.
-    #[serde(with = "crate::cluster::snapshot::named_fields::compact")]
+    #[serde(with = "crate::model::encoding::compact")]
     sets: Vec<StoredSet>,
     /// Notes on the files that were deleted instead of stored.
     deleted: Vec<String>,
@@ -50,8 +50,7 @@ struct TrialOutputs {
     first_part: Option<(Attempt, RankPart)>,
 }
 
-/// A stored set of output files. Snapshots store this type with postcard, so the type must never
-/// change.
+/// A stored set of output files.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredSet {
     pub attempt: Attempt,
@@ -115,21 +114,20 @@ impl TrialOutputs {
 impl Sweep {
     /// The stored sets of files of a trial, oldest first.
     pub fn outputs(&self, number: u32) -> &[StoredSet] {
-        self.named
-            .outputs
+        self.outputs
             .trials
             .get(&number)
             .map_or(&[], |trial| &trial.sets)
     }
 
     pub fn all_outputs(&self) -> impl Iterator<Item = &StoredSet> {
-        self.named.outputs.sets()
+        self.outputs.sets()
     }
 
     /// Notes on the files of a trial that the fleet has not stored. Notes on files that are still
     /// on a worker come first.
     pub fn not_kept(&self, number: u32) -> Vec<String> {
-        let outputs = self.named.outputs.trials.get(&number);
+        let outputs = self.outputs.trials.get(&number);
         let on_workers = outputs
             .into_iter()
             .flat_map(|trial| trial.left.values().rev().flatten());
@@ -149,7 +147,7 @@ impl Sweep {
         number: u32,
         first: Attempt,
     ) -> Option<&String> {
-        let outputs = self.named.outputs.trials.get(&number)?;
+        let outputs = self.outputs.trials.get(&number)?;
         outputs
             .left
             .iter()
@@ -160,13 +158,13 @@ impl Sweep {
 
     /// The notes on outputs that were deleted instead of stored.
     pub(in crate::cluster) fn deleted_outputs(&self, number: u32) -> &[String] {
-        let outputs = self.named.outputs.trials.get(&number);
+        let outputs = self.outputs.trials.get(&number);
         outputs.map_or(&[], |outputs| &outputs.deleted)
     }
 
     /// Whether this member of an attempt has made a delivery.
     pub(in crate::cluster) fn has_delivery_of(&self, number: u32, member: Attempt) -> bool {
-        let outputs = self.named.outputs.trials.get(&number);
+        let outputs = self.outputs.trials.get(&number);
         outputs.is_some_and(|outputs| outputs.left.contains_key(&member))
     }
 
@@ -174,7 +172,6 @@ impl Sweep {
     pub(crate) fn has_delivered(&self, trial: &Trial) -> bool {
         let last_member = trial.history.last().map_or(0, |last| last.attempt.member());
         let deliveries = self
-            .named
             .outputs
             .trials
             .get(&trial.number)
@@ -189,7 +186,7 @@ impl Sweep {
     /// Without the second condition, a trial that was stopped before it wrote its model would
     /// displace the only model. `trial` must have reported its last value.
     fn is_beaten(&self, trial: &Trial) -> bool {
-        let holders = &self.named.outputs.holders;
+        let holders = &self.outputs.holders;
         if !self.spec.other_objectives().is_empty() {
             return self.is_dominated(trial);
         }
@@ -253,8 +250,7 @@ impl Sweep {
     }
 
     fn ended_trials_with_large_files(&self) -> impl Iterator<Item = std::borrow::Cow<'_, Trial>> {
-        self.named
-            .outputs
+        self.outputs
             .holders
             .iter()
             .filter_map(|number| self.trial(*number))
@@ -417,7 +413,7 @@ impl Cluster {
                 .add_warning(id.number, FINISHED_WHILE_LOST.to_owned(), text);
         }
 
-        let Outputs { trials, holders } = &mut sweep.named.outputs;
+        let Outputs { trials, holders } = &mut sweep.outputs;
         if sets.iter().any(|set| set.is_large) {
             holders.insert(id.number);
         }
@@ -445,7 +441,7 @@ impl Cluster {
         let Some(sweep) = self.sweeps.all.get_mut(&id) else {
             return;
         };
-        if sweep.named.outputs.holders.len() <= 1 {
+        if sweep.outputs.holders.len() <= 1 {
             return;
         }
 
@@ -455,8 +451,8 @@ impl Cluster {
             .map(|trial| trial.number)
             .collect();
         for number in beaten {
-            sweep.named.outputs.holders.remove(&number);
-            let outputs = Arc::make_mut(sweep.named.outputs.trials.entry(number).or_default());
+            sweep.outputs.holders.remove(&number);
+            let outputs = Arc::make_mut(sweep.outputs.trials.entry(number).or_default());
             let mut names = Vec::new();
             for StoredSet { files, .. } in outputs.sets.extract_if(.., |set| set.is_large) {
                 self.library.blobs.release(&digests_of(&files));

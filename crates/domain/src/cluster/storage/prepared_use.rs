@@ -234,11 +234,12 @@ mod tests {
     }
 
     fn submit(cluster: &mut Cluster, spec: &Spec) {
-        let command = Command::CreateSweep {
+        let command = Command::SubmitSweep {
             request: 1,
             name: "s".to_owned(),
             spec: spec.canonical(),
             dataset: Some(version()),
+            origin: Default::default(),
             at: WallMs(0),
         };
         cluster.apply(LogIndex(1), command);

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::ser::SerializeMap;
+use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::id::Digest;
 
 /// Empty groups and counts of 0 are never kept, so two values with the same counts are equal.
-/// Snapshots store all groups as a single map.
+/// Snapshots store all groups as a single list.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::cluster) struct ReferenceCounts(BTreeMap<u16, Arc<BTreeMap<Digest, u32>>>);
 
@@ -62,19 +62,23 @@ impl ReferenceCounts {
 impl Serialize for ReferenceCounts {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let length = self.0.values().map(|group| group.len()).sum();
-        let mut map = serializer.serialize_map(Some(length))?;
+        let mut list = serializer.serialize_seq(Some(length))?;
         for (digest, count) in self.iter() {
-            map.serialize_entry(digest, &count)?;
+            // The serializer probes the first item of a tuple, which is slow for a digest.
+            list.serialize_element(&(count, digest))?;
         }
-        map.end()
+        list.end()
     }
 }
 
 impl<'de> Deserialize<'de> for ReferenceCounts {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ReferenceCounts, D::Error> {
-        // In postcard, a map is a list of pairs. Maps are built much faster from sorted lists than
-        // entry by entry.
-        let mut counts = Vec::<(Digest, u32)>::deserialize(deserializer)?;
+        // Maps are built much faster from sorted lists than entry by entry.
+        let stored = Vec::<(u32, Digest)>::deserialize(deserializer)?;
+        let mut counts: Vec<_> = stored
+            .into_iter()
+            .map(|(count, digest)| (digest, count))
+            .collect();
         counts.sort_unstable();
         let groups = counts.chunk_by(|a, b| group_of(&a.0) == group_of(&b.0));
         let shared = |group: &[(Digest, u32)]| {
@@ -89,9 +93,10 @@ impl<'de> Deserialize<'de> for ReferenceCounts {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::model::encoding;
 
     #[test]
-    fn counts_are_stored_like_a_map_and_copies_share_what_has_not_changed() {
+    fn counts_are_stored_like_a_list_and_copies_share_what_has_not_changed() {
         let digest = |number: u32| Digest::of(&number.to_le_bytes());
         let mut counts = ReferenceCounts::default();
         let mut map = BTreeMap::new();
@@ -99,13 +104,15 @@ mod tests {
             counts.add(digest(number));
             *map.entry(digest(number)).or_insert(0u32) += 1;
         }
-        let stored = postcard::to_stdvec(&map).unwrap();
-        assert!(postcard::to_stdvec(&counts).unwrap() == stored);
+        let mut stored = Vec::new();
+        encoding::write_compact(&counts, &mut stored);
+        let list: Vec<(u32, Digest)> = map.into_iter().map(|(key, count)| (count, key)).collect();
+        assert!(encoding::read::<Vec<(u32, Digest)>>(&stored).unwrap() == list);
         let copy = counts.clone();
         assert!(!counts.remove(&digest(0)));
         let groups = counts.0.values().zip(copy.0.values());
         assert_eq!(groups.filter(|(a, b)| !Arc::ptr_eq(a, b)).count(), 1);
-        assert!(postcard::from_bytes::<ReferenceCounts>(&stored).unwrap() == copy);
+        assert!(encoding::read::<ReferenceCounts>(&stored).unwrap() == copy);
         let last = (0..20_000).chain(0..100);
         assert_eq!(last.filter(|n| counts.remove(&digest(*n))).count(), 10_000);
         assert_eq!(counts, ReferenceCounts::default());

@@ -4,7 +4,6 @@
 //! the field refers to blobs. Invariant I9 compares the blobs listed here with the reference
 //! counts.
 
-use crate::cluster::snapshot::named_fields::{ClusterFields, SweepFields};
 use crate::cluster::{Artifact, Cluster, Library, Sweep, Trial};
 use crate::id::Digest;
 use crate::model::checkpoint::Checkpoint;
@@ -17,15 +16,13 @@ impl Cluster {
             sweeps: _, // read below
             applied: _,
             fleet: _,
-            named:
-                ClusterFields {
-                    gpu_days: _,
-                    held_steps: _,
-                    checks_inputs: _,
-                    lost_workers: _,
-                    sent_alerts: _,
-                    cordoned_gpus: _,
-                },
+
+            gpu_days: _,
+            held_steps: _,
+            checks_inputs: _,
+            lost_workers: _,
+            sent_alerts: _,
+            cordoned_gpus: _,
         } = self;
         let sweeps = self.sweeps().flat_map(sweep_blobs);
         sweeps.chain(library_blobs(library)).collect()
@@ -37,7 +34,7 @@ fn library_blobs(library: &Library) -> Vec<Digest> {
     let Library {
         segments, artifacts,
         versions: _, prepared: _, // `dataset_files` reads these
-        datasets: _, blobs: _, origins: _, sources: _, newest: _, owners: _, updated: _,
+        datasets: _, blobs: _, sources: _, newest: _, owners: _, updated: _,
     } = library;
     let artifacts = artifacts.values().flat_map(|named| named.values()).map(|Artifact { blob, added: _ }| blob);
     let blobs = segments.values().chain(artifacts).map(|blob| blob.digest);
@@ -47,13 +44,10 @@ fn library_blobs(library: &Library) -> Vec<Digest> {
 #[rustfmt::skip]
 fn sweep_blobs(sweep: &Sweep) -> Vec<Digest> {
     let Sweep {
-        spec,
+        spec, outputs, earlier_checkpoints, step,
         live: _, packed: _, // `trials` reads these
-        diagnostics: _,
-        outranked: _,
-        attempt_notes: _,
-        owner: _,
-        named: SweepFields { outputs, earlier_checkpoints, earlier_commands: _, program_replaced: _, packages: _, lineage: _, interruptions: _, observed: _, step, fingerprint: _, training: _, mlflow: _, overruled: _, restarted_loops: _ },
+        diagnostics: _, outranked: _, attempt_notes: _, owner: _, origin: _, audit_log: _, earlier_commands: _, program_replaced: _,
+        packages: _, lineage: _, interruptions: _, observed: _, fingerprint: _, training: _, mlflow: _, overruled: _, restarted_loops: _,
         id: _, name: _, request: _, spec_text: _, dataset: _, state: _, reason: _, started: _, ended: _, running_since: _, ran_ms: _,
         next: _, sampled: _, exhausted: _, best: _, scheduler: _, counts: _, waiting: _, running: _, requests: _, last_event: _,
         finished_live: _, metrics: _, sources: _, speculative_trials: _, report_times: _, edit_history: _, large_outputs: _,

@@ -13,7 +13,6 @@ use crate::cluster::{Cluster, Sweep, SweepState, Trial, TrialMetrics, TrialState
 use crate::id::SweepId;
 use crate::messages::effect::{Effect, Refusal};
 use crate::model::reason::Reason;
-use crate::model::settings::release_needed;
 use crate::spec::TrialValue;
 
 /// Why a trial has no checkpoints any more.
@@ -254,27 +253,6 @@ impl Cluster {
                     sweep.outranked.insert(number);
                     self.release_checkpoints(&removed);
                 }
-            }
-        }
-    }
-
-    /// For the snapshot: the trials of each sweep whose checkpoints were deleted. Each sweep that
-    /// uses one of the newer [`crate::model::settings`] has an entry, even an empty one, so that
-    /// earlier versions refuse the snapshot.
-    pub(in crate::cluster) fn outranked(&self) -> Vec<(SweepId, &BTreeSet<u32>)> {
-        self.sweeps()
-            .filter(|sweep| {
-                // An edit may have removed `checkpoint.keep.trials` after it has deleted something.
-                !sweep.outranked.is_empty() || release_needed(&sweep.spec).is_some()
-            })
-            .map(|sweep| (sweep.id, &sweep.outranked))
-            .collect()
-    }
-
-    pub(in crate::cluster) fn set_outranked(&mut self, outranked: Vec<(SweepId, BTreeSet<u32>)>) {
-        for (id, numbers) in outranked {
-            if let Some(sweep) = self.sweeps.all.get_mut(&id) {
-                sweep.outranked = numbers;
             }
         }
     }

@@ -10,8 +10,7 @@ use crate::messages::effect::Effect;
 
 /// Maximum number of entries in the audit log of a sweep. The oldest entries are removed first.
 const AUDIT_ENTRIES_MAX: usize = 100;
-pub(in crate::cluster) const SUBMITTED: &str = "submitted";
-const RAISED_LIMITS: &str = "raised the limits";
+const SUBMITTED: &str = "submitted";
 
 /// An action of a user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,9 +27,9 @@ pub struct AuditEntry {
 pub fn audit_entry_of(command: &Command) -> Option<(Option<SweepId>, String, WallMs)> {
     let text = |text: &str| text.to_owned();
     Some(match command {
-        Command::SubmitSweep { at, .. }
-        | Command::SubmitSteps { at, .. }
-        | Command::SubmitPipeline { at, .. } => (None, text(SUBMITTED), *at),
+        Command::SubmitSweep { at, .. } | Command::SubmitSteps { at, .. } => {
+            (None, text(SUBMITTED), *at)
+        }
         Command::ControlStep {
             sweep,
             action: StepAction::Continue { .. },
@@ -41,7 +40,7 @@ pub fn audit_entry_of(command: &Command) -> Option<(Option<SweepId>, String, Wal
                 SweepAction::Pause | SweepAction::SetAside => "paused",
                 SweepAction::Resume => "resumed",
                 SweepAction::Cancel { .. } => "cancelled",
-                SweepAction::Extend { .. } => RAISED_LIMITS,
+                SweepAction::Extend { .. } => "raised the limits",
                 SweepAction::Retry { .. } => "retried the failed trials",
                 SweepAction::Stop { .. } | SweepAction::Delete => return None,
             };
@@ -57,16 +56,9 @@ pub fn audit_entry_of(command: &Command) -> Option<(Option<SweepId>, String, Wal
         }
         Command::EditSweep {
             sweep, what, at, ..
-        }
-        | Command::ContinueSweep {
-            sweep, what, at, ..
         } => (Some(*sweep), what.clone(), *at),
-        Command::LengthenSweep { sweep, at, .. } => (Some(*sweep), text(RAISED_LIMITS), *at),
-        Command::TrainLonger { trial, at, .. } => {
-            let what = format!("resumed trial {}", trial.number);
-            (Some(trial.sweep), what, *at)
-        }
-        Command::Fork { parent, at, .. } | Command::ForkWithStages { parent, at, .. } => {
+        Command::WithoutStages(command) => return audit_entry_of(command),
+        Command::Fork { parent, at, .. } => {
             let what = format!("forked trial {}", parent.number);
             (Some(parent.sweep), what, *at)
         }
@@ -132,7 +124,10 @@ impl Cluster {
     }
 
     fn add_audit_entry(&mut self, sweep: SweepId, entry: &AuditEntry) {
-        let log = self.sweeps.audit_log.entry(sweep).or_default();
+        let Ok(sweep) = self.sweep_mut(sweep) else {
+            return;
+        };
+        let log = &mut sweep.audit_log;
         // A repeated submission returns the same sweep and must not be listed twice.
         if !log
             .iter()
@@ -146,6 +141,6 @@ impl Cluster {
 
     /// The audit log of a sweep, oldest entry first.
     pub fn audit_log(&self, sweep: SweepId) -> &[AuditEntry] {
-        self.sweeps.audit_log.get(&sweep).map_or(&[], Vec::as_slice)
+        self.sweep(sweep).map_or(&[], |sweep| &sweep.audit_log)
     }
 }

@@ -5,24 +5,21 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{AuditEntry, Cluster, Sweep};
+use crate::cluster::{Cluster, Sweep};
 use crate::id::{LogIndex, SweepId};
 use crate::messages::effect::Refusal;
 use crate::messages::restore_mark::RestoreMark;
 
 /// The sweeps, by id and by name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(in crate::cluster) struct Sweeps {
     /// The id that the next sweep gets.
     pub(in crate::cluster) next: u32,
     /// Code that changes a sweep in this map must call [`Sweeps::mark_changed`].
     pub(in crate::cluster) all: BTreeMap<SweepId, Sweep>,
     pub(in crate::cluster) names: BTreeMap<String, SweepId>,
-    /// The audit log of each sweep. Snapshots store this field separately, after the main state.
-    #[serde(skip)]
-    pub(in crate::cluster) audit_log: BTreeMap<SweepId, Vec<AuditEntry>>,
-    /// Identifies the last restore from a backup. Snapshots store this field in a separate section.
-    #[serde(skip)]
+    /// Identifies the last restore from a backup.
     pub(in crate::cluster) restore_mark: RestoreMark,
     #[serde(skip)]
     indexes: Indexes,
@@ -77,7 +74,6 @@ impl Sweeps {
         self.mark_changed(id, index);
         self.indexes.by_request.remove(&sweep.request);
         self.names.remove(&sweep.name);
-        self.audit_log.remove(&id);
         Some(sweep)
     }
 
@@ -92,15 +88,6 @@ impl Sweeps {
         indexes.unpacked.insert(id);
     }
 
-    /// Fills the indexes of a decoded state. All sweeps count as changed at `index`.
-    pub(in crate::cluster) fn rebuild_indexes(&mut self, index: LogIndex) {
-        let requests = self.all.values().map(|sweep| (sweep.request, sweep.id));
-        for (request, id) in requests.collect::<Vec<_>>() {
-            self.indexes.by_request.insert(request, id);
-            self.mark_changed(id, index);
-        }
-    }
-
     pub(in crate::cluster) fn pack_finished_trials(&mut self) {
         self.indexes.unpacked.retain(|id| {
             count_read();
@@ -111,6 +98,19 @@ impl Sweeps {
 }
 
 impl Cluster {
+    /// Fills the indexes of a decoded state. All sweeps count as changed by the last entry.
+    pub(crate) fn rebuild_indexes(&mut self) {
+        let requests = self
+            .sweeps
+            .all
+            .values()
+            .map(|sweep| (sweep.request, sweep.id));
+        for (request, id) in requests.collect::<Vec<_>>() {
+            self.sweeps.indexes.by_request.insert(request, id);
+            self.sweeps.mark_changed(id, self.applied);
+        }
+    }
+
     /// All sweeps, oldest first. There may be very many sweeps, so do not call this for every
     /// command or tick.
     pub fn sweeps(&self) -> impl DoubleEndedIterator<Item = &Sweep> {
@@ -150,15 +150,7 @@ impl Cluster {
         excerpt.applied = self.applied;
         if let Some(sweep) = self.sweep(id) {
             excerpt.sweeps.insert(sweep.clone(), self.applied);
-            excerpt
-                .sweeps
-                .audit_log
-                .insert(id, self.audit_log(id).to_vec());
-
             let library = &mut excerpt.library;
-            if let Some(origin) = self.origin(id) {
-                library.origins.insert(id, origin.clone());
-            }
             let trials = sweep.id_of(0)..=sweep.id_of(u32::MAX);
             for (trial, files) in self.library.artifacts.range(trials) {
                 library.artifacts.insert(*trial, files.clone());

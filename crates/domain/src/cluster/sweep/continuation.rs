@@ -7,6 +7,7 @@ use bonfire_search::Assignment;
 use crate::cluster::trial::stages::{TrainingRecord, continue_with};
 use crate::cluster::{AttemptRecord, Cluster, Outcome, StopRequest, Sweep, Trial, TrialState};
 use crate::id::{Attempt, Digest, LogIndex, SweepId, TrialId, WallMs};
+use crate::messages::command::Command;
 use crate::messages::effect::Refusal;
 use crate::model::checkpoint::Checkpoint;
 use crate::model::fault::{AttemptEnd, Failure};
@@ -28,6 +29,35 @@ struct PastTraining {
 }
 
 impl Cluster {
+    /// See [`Command::WithoutStages`].
+    pub(in crate::cluster) fn apply_without_stages(&mut self, command: Command) -> Outcome {
+        let index = self.applied;
+        match command {
+            Command::ControlSweep { sweep, action, at } => self.control_sweep(sweep, action, at),
+            Command::ControlTrial { trial, action, at } => self.control_trial(trial, action, at),
+            Command::Fork {
+                request,
+                parent,
+                step,
+                parameters,
+                at,
+                ..
+            } => {
+                let to_the_end = |_: &mut Sweep, _, epochs| Some(epochs);
+                self.fork(
+                    request,
+                    parent.sweep,
+                    parameters,
+                    at,
+                    |sweep, parameters| {
+                        sweep.create_fork(index, (parent.number, step), parameters, to_the_end)
+                    },
+                )
+            }
+            _ => Err(Refusal::wrong_state("unchanged", "leave out the stages")),
+        }
+    }
+
     pub(in crate::cluster) fn train_longer(
         &mut self,
         id: TrialId,
@@ -277,7 +307,7 @@ impl Sweep {
 
         match &end {
             AttemptEnd::Reached if stage_end.is_some_and(|end| saved_step >= end) => {
-                // Older workers do not stop at the end of a stage.
+                // In the logs of version 0.5.0, attempts go past the end of a stage.
                 if let Ok(trial) = self.live_mut(number) {
                     trial.exact &= Some(saved_step) == stage_end;
                 }

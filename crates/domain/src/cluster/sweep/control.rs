@@ -189,17 +189,16 @@ impl Cluster {
             return vec![];
         };
 
-        self.library.origins.remove(&id);
         self.unlink_step(&sweep);
         for trial in sweep.trials() {
             self.release_checkpoints(&trial.checkpoints);
         }
-        for checkpoints in sweep.named.earlier_checkpoints.values() {
+        for checkpoints in sweep.earlier_checkpoints.values() {
             self.release_checkpoints(checkpoints);
         }
 
         self.library.remove_artifacts(id);
-        self.library.blobs.release(&sweep.named.outputs.digests());
+        self.library.blobs.release(&sweep.outputs.digests());
         self.library.blobs.release(&sweep.spec.blobs());
         vec![Effect::SweepDeleted { sweep: id }]
     }

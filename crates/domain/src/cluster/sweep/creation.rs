@@ -8,7 +8,6 @@ use bonfire_search::{Scheduler, SchedulerKind};
 use super::diagnostics::ProgramDiagnostics;
 use super::edit_history::EditHistory;
 use crate::cluster::attempt::notes::AttemptNotes;
-use crate::cluster::snapshot::named_fields::SweepFields;
 use crate::cluster::storage::large_outputs::LargeOutputs;
 use crate::cluster::trial::history::History;
 use crate::cluster::trial::{Trial, TrialState};
@@ -19,25 +18,13 @@ use crate::model::origin::Origin;
 use crate::spec::Spec;
 
 impl Cluster {
-    /// Records how a sweep was submitted. A repeated submission does not change the record.
-    pub(in crate::cluster) fn record_origin(
-        &mut self,
-        outcome: Outcome,
-        origin: Origin,
-    ) -> Outcome {
-        let effects = outcome?;
-        if let [Effect::SweepCreated { sweep }] = effects[..] {
-            self.library.origins.entry(sweep).or_insert(origin);
-        }
-        Ok(effects)
-    }
-
     pub(in crate::cluster) fn create_sweep(
         &mut self,
         request: u64,
         name: String,
         spec_text: &str,
         dataset: Option<Digest>,
+        origin: Option<Origin>,
         at: WallMs,
     ) -> Outcome {
         if let Some(sweep) = self.sweep_requested(request) {
@@ -101,11 +88,23 @@ impl Cluster {
             large_outputs: LargeOutputs::default(),
             outranked: BTreeSet::new(),
             attempt_notes: AttemptNotes::new(),
-            named: SweepFields {
-                step,
-                ..SweepFields::default()
-            },
             owner: None,
+            origin,
+            step,
+            audit_log: Vec::new(),
+            mlflow: None,
+            program_replaced: None,
+            earlier_commands: Vec::new(),
+            interruptions: BTreeMap::new(),
+            restarted_loops: BTreeSet::new(),
+            observed: Default::default(),
+            training: Default::default(),
+            overruled: Default::default(),
+            outputs: Default::default(),
+            earlier_checkpoints: Default::default(),
+            packages: Default::default(),
+            lineage: Default::default(),
+            fingerprint: Default::default(),
         };
         self.sweeps.insert(sweep, self.applied);
 

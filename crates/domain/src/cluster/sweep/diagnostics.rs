@@ -88,7 +88,7 @@ impl Sweep {
     pub fn has_restarted_loop(&self, trial: &Trial) -> bool {
         // A later attempt may have begun from nothing.
         let has_continued = trial.history.last().is_some_and(|last| last.from_step > 0);
-        has_continued && self.named.restarted_loops.contains(&trial.number)
+        has_continued && self.restarted_loops.contains(&trial.number)
     }
 
     /// Whether the next attempt of a trial numbers its epochs from 0 or from 1, if that is known.
@@ -164,7 +164,7 @@ impl Cluster {
         }
 
         if topic == UNCHECKED_STATE {
-            sweep.named.restarted_loops.insert(id.trial.number);
+            sweep.restarted_loops.insert(id.trial.number);
             return;
         }
         if NOT_EXACT.contains(&topic.as_str())

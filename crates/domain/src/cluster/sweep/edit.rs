@@ -28,23 +28,13 @@ pub struct PlannedEdit {
 impl PlannedEdit {
     /// Builds the command for this edit. `what` describes the changes for the sweep's audit log.
     pub fn command(self, sweep: SweepId, what: String, at: WallMs) -> Command {
-        let PlannedEdit { before, spec, .. } = self;
-        if self.reopens {
-            Command::ContinueSweep {
-                sweep,
-                before,
-                spec,
-                what,
-                at,
-            }
-        } else {
-            Command::EditSweep {
-                sweep,
-                before,
-                spec,
-                what,
-                at,
-            }
+        Command::EditSweep {
+            sweep,
+            before: self.before,
+            spec: self.spec,
+            what,
+            reopens: self.reopens,
+            at,
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::model::mlflow::MlflowRecord;
 impl Sweep {
     /// `None` if the sweep was never meant for an MLflow server.
     pub fn mlflow(&self) -> Option<&MlflowRecord> {
-        self.named.mlflow.as_ref()
+        self.mlflow.as_ref()
     }
 
     /// A digest that changes whenever the sweep gets other results. `None` while the sweep runs.
@@ -32,7 +32,7 @@ impl Cluster {
         id: SweepId,
         record: MlflowRecord,
     ) -> Outcome {
-        self.sweep_mut(id)?.named.mlflow = Some(record);
+        self.sweep_mut(id)?.mlflow = Some(record);
         Ok(vec![])
     }
 }

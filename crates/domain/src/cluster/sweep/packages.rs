@@ -47,7 +47,7 @@ impl Sweep {
     /// The packages of a trial, each as `name==version`, from the last attempt that reported
     /// packages.
     pub fn packages(&self, number: u32) -> &[String] {
-        let Packages { lists, trials } = &self.named.packages;
+        let Packages { lists, trials } = &self.packages;
         trials
             .get(&number)
             .and_then(|index| lists.get(*index))
@@ -61,7 +61,7 @@ impl Cluster {
         if latest == Some(id.attempt.without_member())
             && let Ok(sweep) = self.sweep_mut(id.trial.sweep)
         {
-            sweep.named.packages.set(id.trial.number, packages);
+            sweep.packages.set(id.trial.number, packages);
         }
     }
 }

@@ -62,7 +62,7 @@ impl Cluster {
 
 impl Sweep {
     pub fn has_replaced_program(&self) -> bool {
-        self.named.program_replaced.is_some()
+        self.program_replaced.is_some()
     }
 
     /// Whether a retry has replaced the program since the last start of a trial.
@@ -70,7 +70,7 @@ impl Sweep {
         trial
             .history
             .last()
-            .zip(self.named.program_replaced)
+            .zip(self.program_replaced)
             .is_some_and(|(last, replaced)| last.started < replaced)
     }
 

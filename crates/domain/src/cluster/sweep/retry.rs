@@ -58,11 +58,11 @@ impl Cluster {
         if old_command != command(&spec)
             && let Some((arguments, groups)) = old_command
         {
-            sweep.named.earlier_commands.push((at, arguments, groups));
+            sweep.earlier_commands.push((at, arguments, groups));
         }
 
         if sweep.spec.program != spec.program {
-            sweep.named.program_replaced = Some(at);
+            sweep.program_replaced = Some(at);
         }
 
         sweep.set_spec(spec);

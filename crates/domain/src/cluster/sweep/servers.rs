@@ -28,7 +28,7 @@ impl Cluster {
             // The name and the request ID are derived from the log index. If either is taken, this
             // start fails, but the leader's next proposal has a new index and so gets new ones.
             let name = format!("{name}-{}", index.0);
-            effects = self.create_sweep(!index.0, name, spec, None, at)?;
+            effects = self.create_sweep(!index.0, name, spec, None, None, at)?;
         }
 
         let sweep = self.sweep_mut(id.sweep)?;

@@ -32,11 +32,7 @@ pub fn check(
         ("train.seed", old.train.seed == new.train.seed),
         (
             "train.rows_version",
-            old.has_sharded_rows() == new.has_sharded_rows(),
-        ),
-        (
-            "train.small_categories",
-            old.splits_small_categories() == new.splits_small_categories(),
+            old.indexes_categories() == new.indexes_categories(),
         ),
         ("train.strategy", old.train.strategy == new.train.strategy),
         (

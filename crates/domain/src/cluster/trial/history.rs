@@ -1,24 +1,26 @@
 //! Finished trials, packed 4,096 at a time into immutable blocks. Taking a snapshot shares the
 //! blocks instead of copying them.
 //!
-//! A snapshot contains all finished trials: about 150 bytes each, plus 12 for each observation.
+//! A snapshot contains all finished trials: about 200 bytes each, plus 18 for each observation.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::Trial;
+use crate::model::encoding;
 
 /// Number of trials that are packed together.
 pub(in crate::cluster) const PACKED_TRIALS: usize = 4_096;
 
-/// An immutable block of finished trials, encoded with postcard, with an index by trial number.
+/// An immutable block of finished trials, encoded without names, with an index by trial number.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(in crate::cluster) struct PackedTrials {
     /// Trial numbers, ascending.
     numbers: Vec<u32>,
     /// The offset of each trial in `bytes`, followed by the end of the last trial.
     offsets: Vec<u32>,
+    #[serde(with = "encoding::bytes")]
     bytes: Vec<u8>,
 }
 
@@ -33,11 +35,9 @@ impl PackedTrials {
             bytes: Vec::new(),
         };
         for trial in trials {
-            if let Ok(encoded) = postcard::to_stdvec(trial) {
-                packed.numbers.push(trial.number);
-                packed.bytes.extend_from_slice(&encoded);
-                packed.offsets.push(packed.bytes.len() as u32);
-            }
+            packed.numbers.push(trial.number);
+            encoding::write_compact(trial, &mut packed.bytes);
+            packed.offsets.push(packed.bytes.len() as u32);
         }
         packed
     }
@@ -56,7 +56,7 @@ impl PackedTrials {
     fn decode(&self, index: usize) -> Option<Trial> {
         let start = *self.offsets.get(index)?;
         let end = *self.offsets.get(index + 1)?;
-        postcard::from_bytes(self.bytes.get(start as usize..end as usize)?).ok()
+        encoding::read(self.bytes.get(start as usize..end as usize)?).ok()
     }
 }
 

@@ -7,36 +7,17 @@
 //! A metric keeps its last value until a new value is reported. Evaluations before the first report
 //! use the first reported values.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bonfire_search::{self as search, Event, Requirements};
-use serde::{Deserialize, Serialize};
 
 use super::Observation;
 use crate::cluster::sweep::Sweep;
 use crate::messages::effect::Refusal;
 use crate::model::metric::TEST_PREFIX;
+pub use crate::model::trial_values::{Metrics, TrialMetrics};
 use crate::spec::TrialValue;
-
-/// Metrics by name.
-pub type Metrics = BTreeMap<String, f64>;
-
-/// Metrics of one trial.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct TrialMetrics {
-    /// The last values of the metrics that requirements or further objectives use. Also holds the
-    /// metrics on the test rows, as of the best evaluation.
-    values: Metrics,
-    /// By step, the amount by which an evaluation violates the requirements.
-    violations: BTreeMap<u64, f64>,
-    /// Step of the first evaluation that was checked against the requirements.
-    first_checked_step: Option<u64>,
-    /// Whether any evaluation meets the requirements.
-    is_feasible: bool,
-    /// The values of the further objectives at each evaluation, by step.
-    further_objectives: BTreeMap<u64, Vec<f64>>,
-}
 
 /// Whether an evaluation meets the requirements.
 enum Feasibility {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::snapshot::named_fields::compact;
 use crate::cluster::{Cluster, Sweep, Trial};
 use crate::id::{Attempt, AttemptId};
 use crate::model::observation::{Progress, SeenFiles};
@@ -23,7 +22,7 @@ pub(crate) struct Observed {
     /// When an edit lowers `limits.time`, running attempts keep their earlier limit. These are
     /// those limits, in milliseconds.
     kept_limits: BTreeMap<u32, (Attempt, u64)>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty", with = "compact")]
+    #[serde(with = "crate::model::encoding::compact")]
     counts: Arc<BTreeMap<u32, (Attempt, AttemptCount)>>,
 }
 
@@ -31,19 +30,19 @@ impl Sweep {
     /// The progress of a trial's latest attempt. `None` if the trial has evaluations, which already
     /// show its progress.
     pub fn progress(&self, trial: &Trial) -> Option<Progress> {
-        let (attempt, progress) = self.named.observed.progress.get(&trial.number)?;
+        let (attempt, progress) = self.observed.progress.get(&trial.number)?;
         (*attempt == trial.attempt && trial.observations.is_empty()).then_some(*progress)
     }
 
     /// What the latest attempt of a trial has counted, if its program saves checkpoints.
     pub fn training_count(&self, trial: &Trial) -> Option<AttemptCount> {
-        let (attempt, count) = self.named.observed.counts.get(&trial.number)?;
+        let (attempt, count) = self.observed.counts.get(&trial.number)?;
         (*attempt == trial.attempt).then_some(*count)
     }
 
     /// The time limit of the running attempt of a trial, in milliseconds.
     pub fn time_limit_ms(&self, trial: &Trial) -> Option<u64> {
-        let earlier_limit = match self.named.observed.kept_limits.get(&trial.number) {
+        let earlier_limit = match self.observed.kept_limits.get(&trial.number) {
             Some((attempt, ms)) if *attempt == trial.attempt => *ms,
             _ => 0,
         };
@@ -63,12 +62,12 @@ impl Sweep {
                     let limit = self.time_limit_ms(trial).unwrap_or(u64::MAX);
                     (trial.number, (trial.attempt, limit))
                 });
-            self.named.observed.kept_limits = limits.collect();
+            self.observed.kept_limits = limits.collect();
         }
     }
 
     pub fn seen_files(&self, number: u32) -> Option<&SeenFiles> {
-        self.named.observed.files.get(&number).map(Arc::as_ref)
+        self.observed.files.get(&number).map(Arc::as_ref)
     }
 }
 
@@ -84,14 +83,14 @@ impl Cluster {
             };
 
             let number = id.trial.number;
-            let stored = sweep.named.observed.progress.get(&number).copied();
+            let stored = sweep.observed.progress.get(&number).copied();
             let newest = stored
                 .into_iter()
                 .chain([(id.attempt, progress)])
                 .filter(|(attempt, _)| !sweep.is_overruled(number, *attempt))
                 .max();
             if let Some(newest) = newest {
-                Arc::make_mut(&mut sweep.named.observed.progress).insert(number, newest);
+                Arc::make_mut(&mut sweep.observed.progress).insert(number, newest);
             }
         }
     }
@@ -100,7 +99,7 @@ impl Cluster {
         if self.current(id).is_some()
             && let Ok(sweep) = self.sweep_mut(id.trial.sweep)
         {
-            let counts = Arc::make_mut(&mut sweep.named.observed.counts);
+            let counts = Arc::make_mut(&mut sweep.observed.counts);
             counts.insert(id.trial.number, (id.attempt.without_member(), count));
         }
     }
@@ -109,11 +108,11 @@ impl Cluster {
         if self.current(id).is_none() {
             return;
         }
-        if let Some(origin) = self.library.origins.get_mut(&id.trial.sweep) {
-            origin.git.clone_from(&seen.git);
-        }
         if let Ok(sweep) = self.sweep_mut(id.trial.sweep) {
-            Arc::make_mut(&mut sweep.named.observed.files).insert(id.trial.number, Arc::new(seen));
+            if let Some(origin) = &mut sweep.origin {
+                origin.git.clone_from(&seen.git);
+            }
+            Arc::make_mut(&mut sweep.observed.files).insert(id.trial.number, Arc::new(seen));
         }
     }
 }

@@ -37,17 +37,16 @@ pub(crate) type TrainingRecords = BTreeMap<u32, Arc<TrainingRecord>>;
 
 impl Sweep {
     pub(crate) fn training_record(&self, number: u32) -> Option<&TrainingRecord> {
-        self.named.training.get(&number).map(Arc::as_ref)
+        self.training.get(&number).map(Arc::as_ref)
     }
 
     pub(in crate::cluster) fn training_record_mut(&mut self, number: u32) -> &mut TrainingRecord {
-        Arc::make_mut(self.named.training.entry(number).or_default())
+        Arc::make_mut(self.training.entry(number).or_default())
     }
 
     /// Whether any trial has other stages than the spec gives it.
     pub(crate) fn has_recorded_stages(&self) -> bool {
-        self.named
-            .training
+        self.training
             .values()
             .any(|record| !record.stages.is_empty())
     }

@@ -26,7 +26,6 @@ impl Leader {
         contact: &Contact,
         attempt: &StrandedAttempt,
     ) -> bool {
-        // An older worker does not say whether its copy is healthy.
         let members = attempt.members.iter();
         let states: Option<Vec<RunState>> = members
             .map(|(member, _)| reported_state(&contact.status, *member))
@@ -63,7 +62,7 @@ impl Leader {
         let since_start_ms = time.wall.0.saturating_sub(trial.limit_start()?.0);
 
         let state_of = |member: AttemptId, status: &WorkerStatus| {
-            // Either the worker is an older one, or its last heartbeat was before the start.
+            // The worker's last heartbeat may be from before the start.
             let ran_ms = if status.attempts.contains(&member) {
                 since_start_ms
             } else {

@@ -1,8 +1,8 @@
 //! Collects the [holds](crate::model::hold) on workers and GPUs, and keeps trials away from them.
 //!
-//! Cordons and reported health conditions always apply. Other holds the leader only infers from
-//! incidents, which are early failures (see `blame.rs`). Such a hold is ignored if a trial could
-//! run nowhere else.
+//! Cordons, reported health conditions and the need for an upgrade always apply. Other holds the
+//! leader only infers from incidents, which are early failures (see `blame.rs`). Such a hold is
+//! ignored if a trial could run nowhere else.
 
 use std::borrow::Cow;
 use std::vec::IntoIter;
@@ -35,8 +35,8 @@ pub(in crate::leader) struct ExcludedSite {
     awaits_repair: bool,
 }
 
-/// All holds, including the holds on unreachable workers. Without a leader, only the holds that
-/// users have set are known.
+/// All holds, including the holds on unreachable workers. Without a leader, only the holds in the
+/// replicated state are known.
 pub fn holds<'a>(cluster: &'a Cluster, leader: Option<&'a Leader>) -> Vec<Hold<'a>> {
     let mut holds: Vec<Hold<'a>> = cluster.cordons().iter().map(Cordon::hold).collect();
     for worker in cluster.workers() {
@@ -48,11 +48,21 @@ pub fn holds<'a>(cluster: &'a Cluster, leader: Option<&'a Leader>) -> Vec<Hold<'
             }
         }
     }
+    holds.extend(outdated_workers(cluster));
     if let Some(leader) = leader {
         holds.extend(leader.health_conditions(cluster));
         holds.extend(leader.quarantines(cluster));
     }
     holds
+}
+
+fn outdated_workers(cluster: &Cluster) -> impl Iterator<Item = Hold<'_>> {
+    let reason = "it is of the previous release, so it finishes its trials and gets no new ones; \
+                  restart it with the coordinator's version of bonfire";
+    cluster
+        .workers()
+        .filter(|worker| worker.info.needs_upgrade())
+        .map(|worker| Hold::new(&worker.info, HoldKind::Outdated, reason))
 }
 
 impl Leader {
@@ -113,16 +123,18 @@ impl Leader {
         holds
     }
 
-    /// The slots that are cordoned or have a health condition. A running health check does not
-    /// count, because it ends in a moment.
+    /// The slots that are cordoned, outdated or have a health condition. A running health check
+    /// does not count, because it ends in a moment.
     pub(in crate::leader) fn unusable_slots(&self, cluster: &Cluster) -> Vec<SlotId> {
         let cordons = cluster.cordons().iter().map(Cordon::hold);
         let health_conditions = self.health_conditions(cluster).into_iter();
-        let holds = cordons.chain(health_conditions.filter(|hold| hold.kind != HoldKind::Checking));
+        let holds = cordons
+            .chain(outdated_workers(cluster))
+            .chain(health_conditions.filter(|hold| hold.kind != HoldKind::Checking));
         holds.flat_map(|hold| slots_held(cluster, &hold)).collect()
     }
 
-    /// Whether any worker or GPU is cordoned, unhealthy or unreachable, and may come back.
+    /// Whether any worker or GPU is cordoned, outdated, unhealthy or unreachable, and may come back.
     pub(in crate::leader) fn expects_repair(&self, cluster: &Cluster) -> bool {
         !cluster.cordons().is_empty()
             || !self.unusable_slots(cluster).is_empty()

@@ -2,13 +2,11 @@
 
 use crate::cluster::{Cluster, EventTiming, WorkerState};
 use crate::id::{AttemptId, Now, WallMs, WorkerId};
-use crate::leader::legacy_files::keep_earlier_files;
 use crate::leader::member_ends::{judge_loss, judge_member_end};
 use crate::leader::{Action, Leader, Pending, Time, orders};
 use crate::messages::command::{Admission, Command};
 use crate::messages::order::{Order, WorkerEvent, WorkerStatus};
 use crate::model::allocation::JOB_LABEL;
-use crate::model::capability::Capabilities;
 use crate::model::fault::{AttemptEnd, LostCause};
 use crate::model::worker::WorkerInfo;
 
@@ -18,8 +16,6 @@ pub struct Contact {
     pub connected: bool,
     /// The description that the worker sent when it connected.
     pub info: Option<WorkerInfo>,
-    /// The capabilities from the worker's greeting.
-    pub capabilities: Option<Capabilities>,
     /// When the worker last sent a message. A new leader starts with a time in the future, which
     /// gives workers longer to connect.
     pub last_message: Now,
@@ -54,7 +50,6 @@ impl Contact {
         Contact {
             connected: false,
             info: None,
-            capabilities: None,
             last_message,
             last_heard: None,
             is_silent: false,
@@ -90,22 +85,11 @@ impl Leader {
         self.contacts.get(&worker)
     }
 
-    /// The capabilities of each worker. A worker that has not greeted this leader yet counts as
-    /// having all of them. It gets no trials anyway, and must not be reported as lacking one.
-    pub(in crate::leader) fn capabilities(&self) -> impl Fn(WorkerId) -> Capabilities {
-        |worker| {
-            self.contact(worker)
-                .and_then(|contact| contact.capabilities)
-                .unwrap_or(Capabilities::ALL)
-        }
-    }
-
     pub(in crate::leader) fn connected(
         &mut self,
         time: Time,
         cluster: &Cluster,
         info: WorkerInfo,
-        capabilities: Capabilities,
         status: WorkerStatus,
     ) -> Vec<Action> {
         let worker = info.worker;
@@ -114,7 +98,6 @@ impl Leader {
         let contact = Contact {
             connected: true,
             info: Some(info.clone()),
-            capabilities: Some(capabilities),
             is_silent: earlier.is_some_and(|earlier| earlier.is_silent),
             returned: earlier.and_then(|earlier| earlier.returned),
             status: status.clone(),
@@ -197,7 +180,7 @@ impl Leader {
 
         let mut actions = orders::reconcile(cluster, worker, &status);
         if let Some(state) = cluster.worker(worker) {
-            actions.extend(self.raise_limits(cluster, state));
+            actions.extend(orders::raise_limits(cluster, state));
             for upload in &status.uploading {
                 if upload.has_released_slot && state.holders().any(|(_, id)| id == upload.id) {
                     let command = Command::ReleaseSlot {
@@ -329,11 +312,12 @@ impl Leader {
         // that has not connected to it.
         let is_job = |state: &WorkerState| state.info.labels.contains_key(JOB_LABEL);
         let at = time.wall;
-        let (cause, command) = if cluster.worker(worker).is_some_and(is_job) {
-            (LostCause::JobEnded, Command::EndJob { worker, at })
+        let cause = if cluster.worker(worker).is_some_and(is_job) {
+            LostCause::JobEnded
         } else {
-            (LostCause::WorkerGone, Command::Lose { worker, at })
+            LostCause::WorkerGone
         };
+        let command = Command::Lose { worker, cause, at };
 
         let members: Vec<AttemptId> = cluster
             .worker(worker)
@@ -370,7 +354,11 @@ impl Leader {
         let commands = self
             .guard_in_place_loss(cluster, worker)
             .into_iter()
-            .chain([Command::Lose { worker, at }]);
+            .chain([Command::Lose {
+                worker,
+                cause: LostCause::WorkerGone,
+                at,
+            }]);
         self.change_worker(worker, commands.collect())
     }
 
@@ -463,7 +451,6 @@ impl Leader {
                 pending.ends.push((id.trial, slot));
             }
 
-            keep_earlier_files(cluster, &mut event);
             pending.published.extend(self.published_blobs(&event));
             if let WorkerEvent::Ended { id, end } = &mut event {
                 commands.extend(judge_member_end(cluster, *id, end, time.wall));

@@ -132,11 +132,6 @@ impl Leader {
         Some(predecessor.worker)
     }
 
-    /// Whether another coordinator would stop at the log entries for lost workers and alerts.
-    pub fn has_older_coordinator(&self) -> bool {
-        self.has_older_coordinator
-    }
-
     pub(in crate::leader) fn forget_loss(&mut self, worker: WorkerId) {
         self.lost.retain(|loss| loss.worker.info.worker != worker);
     }
@@ -161,7 +156,6 @@ impl Leader {
         // The worker had handed over all its trials, but this leader has not heard its goodbye.
         let has_left = worker.admission == Admission::Draining && worker.attempts().count() == 0;
         let is_dead = !is_job && !has_left && !self.has_successor(cluster, worker);
-        let is_logged = is_dead && !self.has_older_coordinator;
 
         let reason = if is_job { Loss::JobEnded } else { loss }.to_string();
         self.lost.push_back(RecentLoss {
@@ -171,13 +165,13 @@ impl Leader {
                 at: time.wall,
             },
             since: time.now,
-            is_listed: is_job || (is_dead && !is_logged),
+            is_listed: is_job,
         });
         if self.lost.len() > REMEMBERED_MAX {
             self.lost.pop_front();
         }
 
-        is_logged.then_some(Command::RecordLoss {
+        is_dead.then_some(Command::RecordLoss {
             worker: worker.id(),
             reason,
             at: time.wall,

@@ -9,6 +9,7 @@ use crate::leader::{Contact, Leader, Time};
 use crate::messages::command::Command;
 use crate::messages::order::WorkerStatus;
 use crate::model::hold::{Cordon, machine_of};
+use crate::model::trial_values::ValuesAtLoss;
 use crate::model::worker::WorkerInfo;
 
 /// An attempt that a lost worker may still be running. A new leader only knows such attempts for
@@ -18,7 +19,7 @@ pub(in crate::leader) struct Stranded {
     attempt: StrandedAttempt,
     pub(in crate::leader) since: Now,
     /// The trial's values when the loss was applied. They are needed to overrule a restart.
-    values: Option<Vec<u8>>,
+    values: Option<ValuesAtLoss>,
 }
 
 impl Leader {
@@ -180,18 +181,14 @@ impl Leader {
             .map(inherit_cordons)
             .into_iter()
             .collect();
-        if !self.has_older_coordinator {
-            commands.extend(cluster.cordon_gpus_of(&Joining {
-                info,
-                predecessor: contact.predecessor,
-                is_restart: contact.status.replaces.is_some(),
-            }));
-        }
+        commands.extend(cluster.cordon_gpus_of(&Joining {
+            info,
+            predecessor: contact.predecessor,
+            is_restart: contact.status.replaces.is_some(),
+        }));
 
         let lost_predecessor = contact.lost_predecessor;
-        if let Some(worker) = lost_predecessor
-            && !self.has_older_coordinator
-        {
+        if let Some(worker) = lost_predecessor {
             commands.push(Command::ForgetLoss { worker });
         }
 
@@ -229,17 +226,20 @@ impl Leader {
         let can_resume = cluster.can_resume(attempt.id);
         let has_restarted = !can_resume || starts.any(|(trial, _)| *trial == attempt.id.trial);
         if has_restarted
-            && !self.has_older_coordinator
             && self.is_ahead(time, cluster, contact, attempt)
             && let Some(values) = stranded.values.clone()
         {
-            return Some(Command::ReinstateAttempt {
+            return Some(Command::ResumeAttempt {
                 members,
-                values,
+                values: Some(values),
                 at,
             });
         }
 
-        can_resume.then_some(Command::ResumeAttempt { members, at })
+        can_resume.then_some(Command::ResumeAttempt {
+            members,
+            values: None,
+            at,
+        })
     }
 }

@@ -3,6 +3,7 @@
 
 use super::{ClusterError, JobState};
 use crate::id::Now;
+use crate::model::version::VERSION;
 
 /// A job that the cluster has not listed for this long counts as gone. One listing is not enough,
 /// because a listing may be incomplete.
@@ -108,6 +109,16 @@ impl Allocation {
     fn fail(&mut self, now: Now, reason: &str) {
         self.failure = (!self.has_joined).then(|| reason.to_owned());
         self.stop(now);
+    }
+
+    /// Fails the job, because its new worker is of a version that gets no trials.
+    pub fn refuse_version(&mut self, now: Now, version: &str) {
+        if self.is_active() {
+            let reason = format!(
+                "its worker has bonfire {version}, and needs an upgrade: give the pool's jobs {VERSION}"
+            );
+            self.fail(now, &reason);
+        }
     }
 
     pub fn started(&mut self, now: Now, result: Result<(), ClusterError>) {

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Machine, Offer, PoolSituation, SweepDemand};
 use crate::id::WorkerId;
 use crate::model::allocation::POOL_LABEL;
-use crate::model::capability::Capabilities;
 use crate::model::worker::WorkerInfo;
 use crate::placement::{Load, check_fit, reserve_free_places};
 
@@ -147,13 +146,7 @@ fn place_on_worker(
 ) -> usize {
     let has_time = machine.time.is_none_or(|t| t.is_enough(demand.save_ms));
     if has_time {
-        reserve_free_places(
-            &demand.spec,
-            &machine.info,
-            machine.capabilities,
-            load,
-            unplaced,
-        )
+        reserve_free_places(&demand.spec, &machine.info, load, unplaced)
     } else {
         0
     }
@@ -192,13 +185,7 @@ impl PlannedJobs {
     /// The number of members that could still be placed on this pool.
     fn capacity_for(&self, demand: &SweepDemand, pool: &SuitablePool) -> usize {
         let capacity = |load: &Load| {
-            reserve_free_places(
-                &demand.spec,
-                &pool.worker,
-                Capabilities::ALL,
-                &mut load.clone(),
-                usize::MAX,
-            )
+            reserve_free_places(&demand.spec, &pool.worker, &mut load.clone(), usize::MAX)
         };
         let on_planned: usize = self.jobs.iter().map(capacity).sum();
         on_planned + (self.jobs_max - self.jobs.len()) * pool.members
@@ -220,25 +207,13 @@ impl PlannedJobs {
             .filter(|load| load.has_idle_slot(&pool.worker))
         {
             if placed < unplaced {
-                placed += reserve_free_places(
-                    &demand.spec,
-                    &pool.worker,
-                    Capabilities::ALL,
-                    load,
-                    unplaced - placed,
-                );
+                placed += reserve_free_places(&demand.spec, &pool.worker, load, unplaced - placed);
             }
         }
 
         while placed < unplaced && self.jobs.len() < jobs_max.min(self.jobs_max) {
             let mut load = Load::new();
-            placed += reserve_free_places(
-                &demand.spec,
-                &pool.worker,
-                Capabilities::ALL,
-                &mut load,
-                unplaced - placed,
-            );
+            placed += reserve_free_places(&demand.spec, &pool.worker, &mut load, unplaced - placed);
             self.jobs.push(load);
         }
         placed

@@ -182,7 +182,14 @@ impl Pool {
     ) {
         let mut own_workers = Vec::new();
         for (name, job) in &mut self.jobs {
-            let worker = workers.get(name.as_str());
+            let mut worker = workers.get(name.as_str());
+            // A worker that had joined before the upgrade may still have trials to finish.
+            if let Some(outdated) =
+                worker.take_if(|worker| !job.has_joined && worker.info.needs_upgrade())
+            {
+                job.refuse_version(now, &outdated.info.version);
+            }
+
             let had_joined = job.has_joined;
             let is_lost = situation.lost_jobs.contains(name);
             job.observe(now, worker.is_some(), is_lost, self.settings.can_list);
@@ -453,9 +460,6 @@ fn why_incompatible(demand: &SweepDemand, worker: &Machine) -> Option<String> {
     let info = &worker.info;
     if let Err(error) = check_fit(&demand.spec, &info.labels, info.memory, &info.slots) {
         return Some(format!("{error}; make the pool's jobs match its offers"));
-    }
-    if let Err(error) = worker.capabilities.check(&demand.spec) {
-        return Some(error.to_string());
     }
 
     let time = worker.time.filter(|time| time.total_ms < demand.save_ms)?;

@@ -145,7 +145,7 @@ impl Leader {
 
         let usable = |worker: &WorkerState| !self.is_disk_full(worker.id());
         let spec = &sweep.spec;
-        decide_starts(cluster, self.capabilities(), spec, &load, false, usable).is_ok()
+        decide_starts(cluster, spec, &load, false, usable).is_ok()
     }
 }
 
@@ -270,7 +270,7 @@ impl<'a> SchedulingPass<'a> {
     }
 
     fn can_use(&self, sweep: &Sweep, slot: SlotId) -> bool {
-        can_use(self.cluster, self.leader.capabilities(), &sweep.spec, slot)
+        can_use(self.cluster, &sweep.spec, slot)
     }
 
     fn has_idle_slot(&self, sweep: &Sweep, load: &Load) -> bool {

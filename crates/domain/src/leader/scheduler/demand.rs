@@ -132,7 +132,6 @@ impl Leader {
             load.has_idle_slot(&worker.info) || worker.info.labels.contains_key(JOB_LABEL);
         is_relevant.then(|| Machine {
             info: worker.info.clone(),
-            capabilities: self.capabilities()(worker.id()),
             load,
             time: self.job_time(worker.id()),
         })

@@ -7,11 +7,11 @@ use std::vec::IntoIter;
 use super::job_time::ms_until_work_is_safe;
 use super::servers::ServersPerWorker;
 use crate::cluster::{AttemptRecord, Cluster, Sweep, WorkerState};
-use crate::id::{AttemptId, SlotId, WorkerId};
+use crate::id::{AttemptId, WorkerId};
 use crate::leader::placement::decide_starts;
 use crate::leader::{Leader, Time};
 use crate::messages::command::Command;
-use crate::model::place::Place;
+use crate::model::place::{MemberSlots, Place};
 use crate::model::unschedulable::Unschedulable;
 use crate::model::worker::WorkerInfo;
 use crate::numerics;
@@ -67,7 +67,6 @@ impl Leader {
         sweep: &Sweep,
         worker: &WorkerState,
     ) -> Result<usize, Unschedulable> {
-        self.capabilities()(worker.id()).check(&sweep.spec)?;
         let info = &worker.info;
         check_fit(&sweep.spec, &info.labels, info.memory, &info.slots)
     }
@@ -103,7 +102,7 @@ impl Leader {
         let reachable = |w: &WorkerState| self.is_reachable(w.id());
         let usable = |w: &WorkerState| reachable(w) && has_time(w.id());
         let find_starts = |usable: &dyn Fn(&WorkerState) -> bool| {
-            decide_starts(cluster, self.capabilities(), spec, load, may_queue, usable)
+            decide_starts(cluster, spec, load, may_queue, usable)
         };
         find_starts(&usable).map_err(|reason| {
             if lacks_time.get() && find_starts(&reachable).is_ok() {
@@ -138,17 +137,20 @@ impl Leader {
     }
 }
 
-/// The command that starts an attempt. Coordinators of earlier versions in the same group can read
-/// the command, unless the slots of a member are not adjacent.
 pub(in crate::leader) fn start_command(id: AttemptId, places: Vec<Place>, time: Time) -> Command {
-    let at = time.wall;
-    if !places.iter().all(Place::is_adjacent) {
-        return Command::StartScattered { id, places, at };
-    }
-    let slots: Vec<SlotId> = places.iter().map(Place::first).collect();
-    match slots[..] {
-        [slot] => Command::StartAttempt { id, slot, at },
-        _ => Command::StartGroup { id, slots, at },
+    let members = if places.iter().all(Place::is_adjacent) {
+        places
+            .iter()
+            .map(Place::first)
+            .map(MemberSlots::From)
+            .collect()
+    } else {
+        places.into_iter().map(MemberSlots::Exactly).collect()
+    };
+    Command::StartAttempt {
+        id,
+        members,
+        at: time.wall,
     }
 }
 

@@ -12,6 +12,7 @@ use crate::messages::command::{Command, SweepAction, SweepEnding};
 use crate::messages::effect::Effect;
 use crate::messages::order::{GpuLoad, WorkerEvent};
 use crate::model::fault::AttemptEnd;
+use crate::model::place::MemberSlots;
 use crate::model::worker::{SlotInfo, WorkerInfo};
 use crate::view::{hours, parse_period, time_of, time_text};
 
@@ -46,11 +47,12 @@ fn start(cluster: &mut Cluster, gpu: u16, dice: [u8; 32], at: WallMs) -> Job {
         .unwrap()
         .canonical();
     let seen = cluster.applied();
-    let command = Box::new(Command::CreateSweep {
+    let command = Box::new(Command::SubmitSweep {
         request: seen.0,
         name: seen.0.to_string(),
         spec,
         dataset: None,
+        origin: Default::default(),
         at,
     });
 
@@ -82,10 +84,10 @@ fn start(cluster: &mut Cluster, gpu: u16, dice: [u8; 32], at: WallMs) -> Job {
         cluster,
         Command::StartAttempt {
             id,
-            slot: SlotId {
+            members: vec![MemberSlots::From(SlotId {
                 worker: WORKER,
                 slot: Slot(4 * gpu),
-            },
+            })],
             at,
         },
     );

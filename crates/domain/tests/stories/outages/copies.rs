@@ -5,7 +5,6 @@ use bonfire_domain::leader::Input;
 use bonfire_domain::messages::command::{Admission, Command, TrialAction};
 use bonfire_domain::messages::order::RunState::{self, Ending, Running, Succeeded};
 use bonfire_domain::messages::order::{AttemptRun, WorkerEvent, WorkerStatus};
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::fault::{AttemptEnd, LostCause};
 use bonfire_domain::placement::PROGRAMS;
 use bonfire_domain::{Attempt, AttemptId, Cluster, Leader, LeaderConfig, SweepId, WorkerId};
@@ -44,7 +43,7 @@ fn id(story: &Story, attempt: u32) -> AttemptId {
     }
 }
 
-/// `state` is `None` for an older worker.
+/// `state` is `None` if the heartbeat has none.
 fn status(id: AttemptId, state: Option<RunState>) -> WorkerStatus {
     WorkerStatus {
         attempts: vec![id],
@@ -63,7 +62,6 @@ fn first_wins(story: &mut Story, state: Option<RunState>) -> bool {
     info.labels.insert(PROGRAMS.to_owned(), "yes".to_owned());
     story.lead(Input::Connected {
         info,
-        capabilities: Capabilities::ALL,
         status: status(id(story, 1), state),
     });
     story.cluster.current(id(story, 1)).is_some()
@@ -100,11 +98,10 @@ fn a_healthy_first_copy_wins_if_it_has_succeeded_or_has_run_longer() {
 
 #[test]
 fn the_replacement_stays_in_the_cases_that_the_manual_names() {
-    let cases: [fn(&mut Story); 6] = [
+    let cases: [fn(&mut Story); 5] = [
         |story| story.save(2, 0, 2, 1.0),
         |story| story.end(2, 0, AttemptEnd::Reached),
         |story| story.observe(2, 0, 3, 1.0), // the value at the first rung
-        |story| story.lead(Input::OlderCoordinator { exists: true }),
         |story| story.leader = Leader::new(story.time(), LeaderConfig::default(), &story.cluster).0,
         |story| {
             let stop = Command::ControlTrial {

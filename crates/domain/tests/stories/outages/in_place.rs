@@ -6,7 +6,6 @@ use bonfire_domain::leader::Input;
 use bonfire_domain::messages::command::{Command, SweepAction, TrialAction};
 use bonfire_domain::messages::order::WorkerStatus;
 use bonfire_domain::messages::restore_mark::RestoreMark;
-use bonfire_domain::model::capability::Capabilities;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, LostCause, failed};
 use bonfire_domain::model::reason::awaits_owner;
 use bonfire_domain::placement::{PROGRAMS, SHARED};
@@ -28,11 +27,12 @@ fn start(rest: &str, has_checkpoint: bool) -> Story {
     join(&mut story, 1, None);
     let mut spec = spec::check(program(&format!("workdir: here\n{rest}")).as_bytes(), &[]).unwrap();
     spec.program.as_mut().unwrap().here.as_mut().unwrap().folder = "/project".to_owned();
-    let create = Command::CreateSweep {
+    let create = Command::SubmitSweep {
         request: 1,
         name: spec.name.clone(),
         spec: spec.canonical(),
         dataset: None,
+        origin: Default::default(),
         at: story.time().wall,
     };
     story.apply(None, vec![create]);
@@ -166,11 +166,7 @@ fn a_paused_job_also_goes_on_under_a_new_leader_unless_its_resources_have_change
             attempts: vec![id],
             ..WorkerStatus::default()
         };
-        story.lead(Input::Connected {
-            info,
-            capabilities: Capabilities::ALL,
-            status,
-        });
+        story.lead(Input::Connected { info, status });
         assert_eq!(story.cluster.current(id).is_some(), goes_on, "{key}");
         assert_eq!(story.text.contains("Stop 0#1"), !goes_on, "{key}");
     }

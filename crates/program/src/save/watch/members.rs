@@ -35,8 +35,7 @@ enum MemberFileRequest {
     /// else the listing and the member's time.
     ///
     /// A flag follows the question. If the flag is set, the hook's earlier records have been
-    /// handled, and new records follow the answer. Workers of earlier releases neither send nor
-    /// read the flag and the records.
+    /// handled, and new records follow the answer.
     List,
     /// Does a process of the member have a matching file open for writing?
     Writers,

@@ -19,19 +19,6 @@ use crate::model::{checkpoint_data, dependencies, statistics};
 /// Maximum number of columns with statistics.
 const COLUMNS_MAX: usize = 1_024;
 
-/// Removes the settings that a submission adds by itself. Predictions do not depend on them, and
-/// released servers would refuse the model.
-fn without_chosen_settings(mut spec: Value) -> Value {
-    if let Some(train) = spec.get_mut("train").and_then(Value::as_object_mut) {
-        train.retain(|key, _| !["rows_version", "small_categories"].contains(&key.as_str()));
-    }
-    // Version 0.2.0 refuses this key even when it has its default.
-    if let Some(data) = spec.get_mut("data").and_then(Value::as_object_mut) {
-        data.retain(|key, value| key != "offsets" || *value != json!([]));
-    }
-    spec
-}
-
 /// Describes the weights for their users.
 pub async fn describe(
     client: &Client,
@@ -57,7 +44,7 @@ pub async fn describe(
         metrics,
         parameters: trial.row.parameters.clone(),
         spec_digest: manifest.spec,
-        spec: without_chosen_settings(trial.spec.clone()),
+        spec: trial.spec.clone(),
         dataset_version: trial.dataset.as_deref().and_then(Digest::parse),
         source_digest: Some(dataset.as_ref().map(|dataset| dataset.source_digest)),
         prepared: manifest.prepared,

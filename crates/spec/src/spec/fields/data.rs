@@ -324,7 +324,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::new(
         "data.dates_version",
         FieldType::int(1, 2),
-        "with 2, which init writes, numbers such as 20240131 are dates, and one calendar year is enough for the month; default: 1",
+        "how dates are read. New sweeps get 2; with 1, numbers such as 20240131 are no dates, and the month needs 365 days",
         accessors!(data?.dates_version),
     ),
     Field::new(

@@ -186,19 +186,19 @@ pub(in super::super) const TRAIN: &[Field] = &[
     Field::new(
         "train.trees_version",
         FieldType::int(1, 2),
-        "how trees read columns and grow. New sweeps get 2; with 1, trees get the inputs of a network, and split only at thresholds",
+        "how trees read columns. New sweeps get 2; with 1, trees get the inputs of a network",
         accessors!(train.trees_version),
     ),
     Field::new(
         "train.small_categories",
         FieldType::Bool,
-        "whether trees learn small categories of a column that has more than 16; new sweeps with such a column get true",
+        "has no effect: trees always learn small categories",
         accessors!(train.small_categories),
     ),
     Field::new(
         "train.rows_version",
         FieldType::int(1, 2),
-        "how a network's rows are stored and shuffled. With 2, each worker downloads only its share; new sweeps get it from 32 MiB of rows on",
+        "how a network's rows store a categorical column. New sweeps get 2, which takes 4 bytes; 1 takes 4 bytes for each category",
         accessors!(train.rows_version),
     ),
     Field::custom(

@@ -64,16 +64,6 @@ impl Spec {
         })
     }
 
-    /// Whether the spec uses an input in another way than as a path in its command.
-    pub fn has_inputs_beyond_paths(&self) -> bool {
-        if self.step.inputs.is_empty() {
-            return false;
-        }
-        let texts = self.env_and_parameter_texts();
-        let has_input = |text: &str| find_inputs(text).next().is_some();
-        texts.iter().any(|(_, text)| has_input(text)) || !self.input_values().is_empty()
-    }
-
     /// The paths below an input that the spec names, such as `checkpoint/model.pt`, each with the
     /// text that follows it. An empty text stands for the whole input.
     pub fn paths_below(&self, source: InputSource<'_>) -> Vec<String> {

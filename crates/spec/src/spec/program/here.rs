@@ -52,23 +52,6 @@ impl Spec {
         self.program.iter().any(|program| program.here.is_some())
     }
 
-    /// Whether a pattern of a program in place has a placeholder for a parameter.
-    pub fn has_parameters_in_patterns(&self) -> bool {
-        let Some(program) = self.program.as_ref().filter(|one| one.here.is_some()) else {
-            return false;
-        };
-        let names = parameter_names(self);
-        let mut patterns = program
-            .checkpoint_files
-            .iter()
-            .chain(program.keep.iter().flatten());
-        patterns.any(|pattern| {
-            names
-                .iter()
-                .any(|name| pattern.contains(&format!("{{{name}}}")))
-        })
-    }
-
     /// Whether an interrupted trial without a checkpoint may begin again. In place it could
     /// overwrite its own weights, so the spec must ask for that.
     pub fn may_start_over(&self) -> bool {

@@ -52,7 +52,7 @@ impl Loader {
         if !spec.input_values().is_empty() {
             local.input_values = self.ask("/v1/inputs/values", trial).await?;
         }
-        let listed: Result<InputFolder, String> = self.ask("/v1/inputs?modes", trial).await?;
+        let listed: Result<InputFolder, String> = self.ask("/v1/inputs", trial).await?;
         let folder = &Arc::new(listed.map_err(|missing| failed(Failure::Unusable, missing))?);
         let blobs: Vec<_> = range_copies(folder)
             .into_keys()

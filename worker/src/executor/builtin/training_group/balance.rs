@@ -109,10 +109,7 @@ impl TrainingGroup {
         self.division = division;
         // A member that gains shards must first wait for their rows. If that wait were measured,
         // the member would look slow and lose the shards again.
-        if trial.spec.has_sharded_rows() {
-            self.measurement = Measurement::default();
-        }
-
+        self.measurement = Measurement::default();
         true
     }
 }

@@ -24,7 +24,7 @@ fn submit(cluster: &mut Cluster, request: u64, replaced: &[SweepId]) -> SweepId 
         replaced: replaced.to_vec(),
         ..StepOrigin::default()
     };
-    let command = Command::SubmitPipeline {
+    let command = Command::SubmitSteps {
         steps: vec![(step, origin)],
         cancelled: replaced.to_vec(),
         at: AT,

@@ -12,7 +12,6 @@ use crate::leader::suggester::Suggester;
 use crate::leader::{Action, Input, Leader, LeaderConfig};
 use crate::messages::command::{Command, SweepAction};
 use crate::messages::order::{WorkerEvent, WorkerStatus};
-use crate::model::capability::Capabilities;
 use crate::model::fault::{AttemptEnd, Failure, failed};
 use crate::model::worker::{SlotInfo, WorkerInfo};
 use crate::placement::PROGRAMS;
@@ -65,12 +64,12 @@ impl Fleet {
             submitted: 0,
         };
         for (number, devices) in (1..).zip(workers) {
-            fleet.connect(number, devices, Capabilities::ALL);
+            fleet.connect(number, devices);
         }
         fleet
     }
 
-    fn connect(&mut self, number: u64, devices: &[&str], capabilities: Capabilities) {
+    fn connect(&mut self, number: u64, devices: &[&str]) {
         let slot = |device: &&str| SlotInfo {
             device: (*device).to_owned(),
         };
@@ -84,11 +83,7 @@ impl Fleet {
             numerics: "same".to_owned(),
         };
         let status = WorkerStatus::default();
-        self.lead(Input::Connected {
-            info,
-            capabilities,
-            status,
-        });
+        self.lead(Input::Connected { info, status });
         self.settle();
     }
 
@@ -160,11 +155,12 @@ impl Fleet {
 
     fn submit(&mut self, spec: &str) {
         let request = self.cluster.applied().0;
-        let command = Command::CreateSweep {
+        let command = Command::SubmitSweep {
             request,
             name: format!("s{request}"),
             spec: spec.to_owned(),
             dataset: None,
+            origin: Default::default(),
             at: self.time.wall,
         };
         let who = format!("user{}", self.submitted % 2);
@@ -295,46 +291,6 @@ fn waiting_steps_add_no_work_and_gain_no_place() {
         reads
     };
     assert_eq!(work(1_000), work(2));
-}
-
-/// Trains a linear model. `data`: further keys of it.
-fn linear(data: &str) -> String {
-    let text = format!(
-        "kind: sweep\nversion: 1\nname: job\ntask: classification\nmodel: {{ kind: linear }}\ndata: {{ dataset: d, label: y, {data} }}\n"
-    );
-    let spec = crate::spec::check(text.as_bytes(), &[]);
-    spec.unwrap().canonical()
-}
-
-#[test]
-fn a_sweep_that_needs_newer_workers_does_not_block_the_others() {
-    for (data, key) in [
-        ("positive: fraud", "data.positive"),
-        ("weight: w", "data.weight"),
-    ] {
-        let mut fleet = Fleet::new(&[], true);
-        // Sweeps that wait for a worker are in their queues when it comes.
-        fleet.submit(&linear(data));
-        fleet.submit(&linear("batch: 8"));
-        fleet.settle();
-        let sweeps_on = |fleet: &Fleet, worker| {
-            let attempts = fleet.cluster.worker(WorkerId(worker)).unwrap().attempts();
-            attempts.map(|(_, id)| id.trial.sweep.0).collect::<Vec<_>>()
-        };
-        fleet.connect(1, &["cpu"; 2], Capabilities::NONE);
-        assert_eq!(sweeps_on(&fleet, 1), [1], "{data}");
-        let why = fleet
-            .leader
-            .why_sweeps(&fleet.cluster, fleet.cluster.sweeps());
-        let why = &why[&SweepId(0)];
-        assert!(
-            why.starts_with("waits: workers of an earlier version cannot"),
-            "{why}"
-        );
-        assert!(why.contains(key), "{why}");
-        fleet.connect(2, &["cpu"], Capabilities::ALL);
-        assert_eq!(sweeps_on(&fleet, 2), [0], "{data}");
-    }
 }
 
 /// The agenda leaves out the sweeps behind one that has got nothing, so they must not decide a tie

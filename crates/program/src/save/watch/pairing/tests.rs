@@ -2,12 +2,12 @@ use bonfire_domain::search::Goal;
 use bonfire_runtime::executor::trial::Position;
 use proptest::prelude::*;
 
-use super::super::candidates::CheckpointCandidates;
+use super::super::candidates::{CandidatePlace, CheckpointCandidates};
 use super::*;
 use crate::report::hook::{HookEvent, HookRecord, RecordAuthor};
 
-/// The candidates for the best weights: the distance from the best value, and the weights.
-type KeptCandidates = Option<Vec<(usize, u64)>>;
+/// The candidates for the best weights: where they were saved, and the weights.
+type KeptCandidates = Option<Vec<(CandidatePlace, u64)>>;
 
 /// Plays a story, and asks for each pair as early as it can. A number is milliseconds, `train`
 /// changes the weights unseen, and `step` seen. The weights count their changes, and lines have
@@ -80,7 +80,7 @@ fn play(
             )
         {
             timeline.add_pair(save, &found);
-            candidates.add_save(save.start, &found, || Some(weights));
+            candidates.add_save(save.start, &found, 0, || Some(weights));
             pairs.push((weights, found));
         }
     }
