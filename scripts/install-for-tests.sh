@@ -94,9 +94,9 @@ if [ "$scope" = all ]; then
   optional apptainer '' apptainer
   # Microsoft's emulator of Azure Storage.
   if ! has azurite-blob; then
-    has npm || from_conda nodejs || true
+    has npm || from_conda nodejs ">=26" || true
     has npm && echo "installing azurite with npm" >&2 &&
-      PATH="$PATH:$programs/nodejs/bin" quietly npm install --prefix "$target/azurite" azurite@3.35.0 || lacking+=("azurite-blob (with npm)")
+      PATH="$PATH:$programs/nodejs/bin" quietly npm install --prefix "$target/azurite" azurite@3.38.0 || lacking+=("azurite-blob (with npm)")
   fi
   scripts/pytorch.sh >/dev/null || lacking+=("PyTorch (scripts/pytorch.sh)")
 fi

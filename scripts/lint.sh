@@ -32,9 +32,9 @@ scripts/site.sh
 ruff --config tests/pyproject.toml scripts/site
 scripts/python.sh -m mypy --strict --python-executable "$CARGO_TARGET_DIR/python-site/bin/python" scripts/site
 
-oxlint="$CARGO_TARGET_DIR/oxlint-1.99.0"
+oxlint="$CARGO_TARGET_DIR/oxlint-1.101.0"
 if [ ! -d "$oxlint" ] && command -v npm >/dev/null; then
-  npm install --silent --prefix "$oxlint" oxlint@1.99.0 >&2
+  npm install --silent --prefix "$oxlint" oxlint@1.101.0 >&2
 fi
 if [ -d "$oxlint" ]; then
   "$oxlint/node_modules/.bin/oxlint" --deny-warnings coordinator/src

@@ -8,7 +8,7 @@ use cluster_tests::Fleet;
 use cluster_tests::fleet::{repository, spec_file};
 use cluster_tests::procs::wait_for;
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde_json::Value;
 
 /// A round must end within this time.

@@ -12,10 +12,13 @@ runs:
     - shell: bash
       run: |
         apt-get update
-        apt-get install --yes --no-install-recommends python3-venv npm zstd
+        apt-get install --yes --no-install-recommends python3-venv zstd
         rustup component add clippy rustfmt
         # In a container, the checkout belongs to another user.
         git config --global --add safe.directory "$GITHUB_WORKSPACE"
+    - uses: actions/setup-node@v4 # for Azurite and the linter of JavaScript
+      with:
+        node-version: 26
     - uses: mamba-org/setup-micromamba@v2 # for nextest, Apptainer and the linters
     # Only Cargo's files: the Python environments in target/ are too large for a cache.
     - uses: actions/cache@v4
@@ -24,12 +27,6 @@ runs:
         path: |
           /usr/local/cargo/registry/cache
           /usr/local/cargo/registry/index
-          target/*/.fingerprint
           target/*/build
-          target/*/deps/lib*
-          target/*/deps/*.d
-          target/rust/debug/.fingerprint
           target/rust/debug/build
-          target/rust/debug/deps/lib*
-          target/rust/debug/deps/*.d
           target/released/*/bonfire

@@ -102,9 +102,9 @@ fn compare(a: &[u8], b: &[u8]) -> Result<Vec<Row>, safetensors::SafeTensorError>
 /// The values are little-endian f32.
 fn largest_difference(a: &[u8], b: &[u8]) -> f64 {
     let values = |bytes: &[u8]| -> Vec<f64> {
-        bytes
-            .chunks_exact(4)
-            .map(|c| f64::from(f32::from_le_bytes([c[0], c[1], c[2], c[3]])))
+        let numbers = bytes.as_chunks().0.iter();
+        numbers
+            .map(|number| f64::from(f32::from_le_bytes(*number)))
             .collect()
     };
     values(a)

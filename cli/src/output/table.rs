@@ -85,7 +85,7 @@ impl<'a> LongTable<'a> {
         self.widths = fit_widths(&rows, self.width);
         let mut table = Table::new();
         table
-            .load_preset(presets::NOTHING)
+            .load_style(presets::NOTHING)
             .set_content_arrangement(ContentArrangement::Disabled);
 
         for row in &rows {

@@ -14,7 +14,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bonfire_proto::tls::SERVER_NAME;
 use rustls::ServerConfig;
-use rustls::crypto::ring;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio_rustls::TlsAcceptor;
@@ -61,7 +60,7 @@ impl Encryption {
             last_check: None,
         })));
 
-        let mut server = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let mut server = ServerConfig::builder_with_provider(bonfire_pinning::provider())
             .with_safe_default_protocol_versions()
             .map_err(|e| unusable(&data.join(AUTHORITY), &e))?
             .with_no_client_auth()
@@ -171,7 +170,7 @@ mod tests {
         let mut roots = RootCertStore::empty();
         let authority = CertificateDer::from_pem_file(data.join(AUTHORITY)).unwrap();
         roots.add(authority).unwrap();
-        let provider = Arc::new(ring::default_provider());
+        let provider = bonfire_pinning::provider();
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         let key = Arc::clone(&encryption.resolver.lock().fleet.key);
         let at = UnixTime::since_unix_epoch(at.duration_since(SystemTime::UNIX_EPOCH).unwrap());

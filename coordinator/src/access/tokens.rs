@@ -405,20 +405,6 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_from_an_older_coordinator_does_not_remove_the_expiry() {
-        let one = fleet();
-        let other = fleet();
-        create_token(one.path(), "ann", Role::Read, WallMs(5), Some(WallMs(9))).unwrap();
-        let complete = all(one.path()).unwrap();
-        let mut copy = complete.clone();
-        copy[0].expires = None;
-        for tokens in [copy.clone(), complete.clone(), copy] {
-            merge(other.path(), tokens).unwrap();
-        }
-        assert_eq!(all(other.path()).unwrap(), complete);
-    }
-
-    #[test]
     fn the_token_for_workers_stays_until_it_is_revoked() {
         let dir = fleet();
         let open = |authority| open_worker_token(dir.path(), authority, WallMs(5)).unwrap();

@@ -33,7 +33,7 @@ impl MembershipChange {
     /// Encodes the log entry.
     pub(super) fn encode(&self) -> Vec<u8> {
         // Cannot fail for these types.
-        let data = postcard::to_stdvec(self).unwrap_or_default();
+        let data = postcard::to_vec(self).unwrap_or_default();
         [&MEMBERSHIP_PREFIX, data.as_slice()].concat()
     }
 }

@@ -339,7 +339,7 @@ async fn reports(State(peer_server): State<PeerServer>) -> Result<Vec<u8>, Statu
         .await
         .ok()
         .and_then(Result::ok)
-        .and_then(|batches| postcard::to_stdvec(&batches).ok())
+        .and_then(|batches| postcard::to_vec(&batches).ok())
         .ok_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 

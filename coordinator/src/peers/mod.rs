@@ -438,7 +438,7 @@ impl Node {
             std::fs::create_dir_all(&dir).map_err(|e| e.to_string())?;
             let (journal, batches) =
                 merge(&dir, &blobs, &cluster, reports).map_err(|e| e.to_string())?;
-            let body = postcard::to_stdvec(&batches).map_err(|e| e.to_string())?;
+            let body = postcard::to_vec(&batches).map_err(|e| e.to_string())?;
             Ok::<_, String>((journal, body))
         });
         let (journal, body) = merging.await.map_err(|e| e.to_string())??;

@@ -209,7 +209,7 @@ impl Replicator {
 
     /// Like [`Replicator::copy_reports`], but blocks the thread.
     pub(crate) fn copy_reports_blocking(&self, journal: u64, batches: &[&ReportBatch]) -> bool {
-        let Ok(body) = postcard::to_stdvec(batches) else {
+        let Ok(body) = postcard::to_vec(batches) else {
             return false;
         };
         self.0
@@ -273,7 +273,7 @@ impl Replicator {
     /// - `missing_here`: blobs that this coordinator lacks itself. The other coordinators need not
     ///   have these blobs either.
     pub(crate) async fn have_all_blobs(&self, missing_here: &[Digest]) -> bool {
-        let Ok(body) = postcard::to_stdvec(missing_here) else {
+        let Ok(body) = postcard::to_vec(missing_here) else {
             return false;
         };
         self.post_to_majority("/v1/peers/whole", body.into()).await

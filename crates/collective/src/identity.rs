@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bonfire_pinning::{Pinned, fingerprint};
 use ring::rand::{SecureRandom, SystemRandom};
-use rustls::crypto::ring as provider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, Error, ServerConfig, ServerConnection};
 
@@ -84,7 +83,7 @@ impl Identity {
         let Some((certificate, private_key)) = &self.certificate else {
             return Ok(None);
         };
-        let config = ClientConfig::builder_with_provider(Arc::new(provider::default_provider()))
+        let config = ClientConfig::builder_with_provider(bonfire_pinning::provider())
             .with_safe_default_protocol_versions()?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Pinned::certificates([key])))
@@ -100,7 +99,7 @@ impl Identity {
             return Ok(None);
         };
         let pinned = Pinned::certificates(members.iter().map(|member| member.key.as_str()));
-        let config = ServerConfig::builder_with_provider(Arc::new(provider::default_provider()))
+        let config = ServerConfig::builder_with_provider(bonfire_pinning::provider())
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(Arc::new(pinned))
             .with_single_cert(vec![certificate.clone()], private_key.clone_key())?;

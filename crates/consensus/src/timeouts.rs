@@ -3,7 +3,7 @@
 
 use raft::{RawNode, StateRole, Storage};
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 /// Chooses the election timeout for each term and role.
 ///

@@ -12,7 +12,7 @@ use bonfire_consensus::{
     Host, HostConfig, Input, LogStore, MemoryLog, Output, RestoreError, Role, StateMachine,
 };
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 const NODES: usize = 3;
 const TICK: u64 = 100;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bonfire_spec::dataset::NO_TOKEN;
-use tokenizers::{Encoding, TruncationParams};
+use serde_json::value::RawValue;
+use tokenizers::{EncodeOptions, Token};
 
 use crate::error::DataError;
 
@@ -47,19 +48,16 @@ impl Tokenizer {
         let invalid = |e: tokenizers::Error| {
             DataError::request(format!("tokenizer.json cannot be read: {e}"))
         };
+        let (prompt, lower_case, json) = match json.first() {
+            Some(b'[') => {
+                let (prompt, lower_case, json): (String, bool, &RawValue) =
+                    serde_json::from_slice(json).map_err(|e| invalid(e.into()))?;
+                (prompt, lower_case, json.get().as_bytes())
+            }
+            _ => (String::new(), false, json),
+        };
+        let inner = tokenizers::from_bytes(json).map_err(invalid)?;
         let context = (context as usize).max(CONTEXT_MIN);
-        let read = match json.first() {
-            Some(b'[') => serde_json::from_slice::<(String, bool, tokenizers::Tokenizer)>(json)
-                .map_err(tokenizers::Error::from),
-            _ => tokenizers::Tokenizer::from_bytes(json).map(|inner| (String::new(), false, inner)),
-        };
-        let (prompt, lower_case, mut inner) = read.map_err(invalid)?;
-        let truncation = TruncationParams {
-            max_length: context,
-            ..TruncationParams::default()
-        };
-        inner.with_padding(None);
-        inner.with_truncation(Some(truncation)).map_err(invalid)?;
         Ok(Tokenizer {
             inner: Arc::new(inner),
             context,
@@ -100,42 +98,49 @@ impl Tokenizer {
     /// Whether most tokens of a text stand for unknown words. The text counts as cut if it is too
     /// long.
     pub(crate) fn is_unknown(&self, text: &str) -> Result<bool, String> {
-        let encoded = self.encode(text)?;
+        let tokens = self.encode(text)?;
         let unknown = UNKNOWN.map(|name| self.inner.token_to_id(name));
-        let ids = encoded.get_ids().iter();
-        let count = ids.filter(|id| unknown.contains(&Some(**id))).count();
-        let marks = encoded.get_special_tokens_mask().iter();
-        Ok(2 * count > marks.filter(|mark| **mark == 0).count())
+        let is_unknown = |token: &&Token| unknown.contains(&Some(token.id()));
+        Ok(2 * tokens.iter().filter(is_unknown).count() > tokens.len())
     }
 
     /// Fills `out` with the tokens of a text and then with padding, as little-endian i32.
     pub(crate) fn write(&self, text: &str, out: &mut [u8]) -> Result<(), String> {
-        let encoded = self.encode(text)?;
-        let tokens = encoded
-            .get_ids()
-            .iter()
-            .map(|id| id.cast_signed())
-            .chain(std::iter::repeat(NO_TOKEN));
-        for (out, token) in out.as_chunks_mut().0.iter_mut().zip(tokens) {
-            *out = token.to_le_bytes();
+        let marks = self.inner.get_post_processor().single();
+        let start = marks.prefix.iter().map(|(token, _)| *token);
+        let end = marks.suffix.iter().map(|(token, _)| *token);
+        let tokens = start.chain(self.encode(text)?).chain(end);
+
+        let ids = tokens.map(|token| token.id().cast_signed());
+        let padded = ids.chain(std::iter::repeat(NO_TOKEN));
+        for (out, id) in out.as_chunks_mut().0.iter_mut().zip(padded) {
+            *out = id.to_le_bytes();
         }
         Ok(())
     }
 
-    fn encode(&self, text: &str) -> Result<Encoding, String> {
+    /// The tokens of a text that fit between those that mark its start and end. The library could
+    /// cut the text too, but would not say whether it has.
+    fn encode(&self, text: &str) -> Result<Vec<Token>, String> {
         let read = &text[..text.floor_char_boundary(TOKEN_BYTES_MAX * self.context)];
         let mut prompted = format!("{}{read}", self.prompt);
         if self.lower_case {
             prompted = prompted.to_lowercase();
         }
-        let encoded = self
-            .inner
-            .encode_fast(prompted, true)
+
+        let options = EncodeOptions::no_specials().without_truncation();
+        let mut tokens = Vec::new();
+        self.inner
+            .encode_into(&prompted, &options, &mut tokens)
             .map_err(|e| format!("the text cannot be divided into tokens: {e}"))?;
-        if read.len() < text.len() || !encoded.get_overflowing().is_empty() {
+
+        let marks = self.inner.get_post_processor().single().n_special();
+        let room = self.context.saturating_sub(marks);
+        if read.len() < text.len() || tokens.len() > room {
             self.add_cut(1);
         }
-        Ok(encoded)
+        tokens.truncate(room);
+        Ok(tokens)
     }
 }
 

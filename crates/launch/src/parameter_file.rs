@@ -49,8 +49,8 @@ impl ParameterFile {
                 event.map_err(|error| format!("is neither YAML nor JSON: {error}"))?;
             let range = span.byte_range().unwrap_or_default();
             let (place, key) = match &event {
-                Event::MappingStart(style, ..) | Event::SequenceStart(style, ..) => {
-                    let is_map = matches!(event, Event::MappingStart(..));
+                Event::MappingStart { style, .. } | Event::SequenceStart { style, .. } => {
+                    let is_map = matches!(event, Event::MappingStart { .. });
                     let start = (*style == StructureStyle::Flow).then_some(range.start);
                     open.push(Open {
                         is_map,
@@ -60,21 +60,28 @@ impl ParameterFile {
                     });
                     continue;
                 }
-                Event::MappingEnd | Event::SequenceEnd => (
+                Event::MappingEnd { .. } | Event::SequenceEnd { .. } => (
                     open.pop()
                         .and_then(|ended| ended.start)
                         .map(|start| start..range.start + 1),
                     "",
                 ),
                 // A value that is left out has no place.
-                Event::Scalar(own, ScalarStyle::Plain, ..) => (
+                Event::Scalar {
+                    value: own,
+                    style: ScalarStyle::Plain { .. },
+                    ..
+                } => (
                     Some(range)
                         .filter(|range| !own.is_empty() && text.get(range.clone()) == Some(own)),
                     &**own,
                 ),
-                Event::Scalar(_, ScalarStyle::Literal | ScalarStyle::Folded, ..) => (None, ""),
-                Event::Scalar(own, ..) => (Some(range), &**own),
-                Event::Alias(_) => (Some(range), ""),
+                Event::Scalar {
+                    style: ScalarStyle::Literal { .. } | ScalarStyle::Folded { .. },
+                    ..
+                } => (None, ""),
+                Event::Scalar { value, .. } => (Some(range), &**value),
+                Event::Alias { .. } => (Some(range), ""),
                 _ => continue,
             };
 

@@ -1,5 +1,5 @@
 //! Verifies certificates by their fingerprints, for connections to coordinators and between the
-//! members of a trial.
+//! members of a trial. Also chooses the algorithms of TLS.
 
 use std::sync::Arc;
 
@@ -12,6 +12,15 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
+
+/// The algorithms of all TLS connections.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum algorithms, but aws-lc, which has, makes each first build longer"
+)]
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
 
 /// SHA-256 of a certificate in hexadecimal digits.
 pub fn fingerprint(certificate: &[u8]) -> String {
@@ -39,7 +48,7 @@ impl Pinned {
         Pinned {
             fingerprints: fingerprints.into_iter().map(str::to_owned).collect(),
             is_authority: false,
-            provider: Arc::new(rustls::crypto::ring::default_provider()),
+            provider: provider(),
         }
     }
 

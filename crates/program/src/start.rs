@@ -267,6 +267,7 @@ impl<'a> ProgramLaunch<'a> {
         } else {
             ScriptFindings::default()
         };
+        scripts.check()?;
 
         Ok(ProgramLaunch {
             trial,

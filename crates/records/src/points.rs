@@ -24,7 +24,7 @@ fn encode(metrics: &[Metric]) -> Vec<u8> {
 
 fn decode(data: &[u8]) -> impl Iterator<Item = Point> {
     let number = |bytes: &[u8]| i64::from_le_bytes(bytes.try_into().unwrap_or_default());
-    data.chunks_exact(POINT_BYTES).map(move |point| {
+    data.as_chunks::<POINT_BYTES>().0.iter().map(move |point| {
         (
             number(&point[..8]),
             number(&point[8..16]),

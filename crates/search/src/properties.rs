@@ -287,7 +287,7 @@ proptest! {
         prop_assert_eq!(&replayed, &first);
         prop_assert_eq!(replayed.suggest(12), first.suggest(12));
 
-        let bytes = postcard::to_stdvec(&first).unwrap();
+        let bytes = postcard::to_vec(&first).unwrap();
         let restored: Sampler = postcard::from_bytes(&bytes).unwrap();
         prop_assert_eq!(restored, first);
     }
@@ -321,7 +321,7 @@ proptest! {
 
     #[test]
     fn spaces_are_deserialised_unchanged_and_index_their_points(space in spaces(any_range()), index: Index) {
-        let bytes = postcard::to_stdvec(&space).unwrap();
+        let bytes = postcard::to_vec(&space).unwrap();
         prop_assert_eq!(&postcard::from_bytes::<Space>(&bytes).unwrap(), &space);
         let text = serde_json::to_string(&space).unwrap();
         prop_assert_eq!(&serde_json::from_str::<Space>(&text).unwrap(), &space);

@@ -230,7 +230,7 @@ mod tests {
             Value::Null,
             Value::List(vec![Value::Int(1), Value::Null]),
         ] {
-            let bytes = postcard::to_stdvec(&value).unwrap();
+            let bytes = postcard::to_vec(&value).unwrap();
             assert_eq!(postcard::from_bytes::<Value>(&bytes).unwrap(), value);
         }
     }

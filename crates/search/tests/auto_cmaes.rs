@@ -115,7 +115,7 @@ fn the_order_of_results_and_a_restart_change_nothing() {
         let suggestion = sampler.suggest(number);
         assert_eq!(reversed.suggest(number), suggestion, "{number}");
         if number % 57 == 0 {
-            let bytes = postcard::to_stdvec(&sampler).unwrap();
+            let bytes = postcard::to_vec(&sampler).unwrap();
             sampler = postcard::from_bytes(&bytes).unwrap();
             assert_eq!(
                 sampler.suggest(number),

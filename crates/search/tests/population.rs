@@ -93,7 +93,7 @@ impl<T: Task> Run<T> {
     fn tell(&mut self, event: &Event) {
         self.scheduler.observe(event);
         if self.restarts {
-            let bytes = postcard::to_stdvec(&self.scheduler).unwrap();
+            let bytes = postcard::to_vec(&self.scheduler).unwrap();
             self.scheduler = postcard::from_bytes(&bytes).unwrap();
         }
     }

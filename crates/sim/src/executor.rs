@@ -149,7 +149,7 @@ impl RunningAttempt {
                     attempt: id.attempt,
                     manifest: None,
                     chunks: chunks(id.trial, self.epoch),
-                    value: Some(value).filter(|_| self.script != Some(Script::Lags)),
+                    value: (self.script != Some(Script::Lags)).then_some(value),
                     written: wall,
                 }),
             });

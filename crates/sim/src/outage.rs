@@ -1,7 +1,7 @@
 //! Scenarios with a single incident, whose cost can therefore be bounded.
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use crate::scenario::{Faults, Scenario};
 

@@ -33,7 +33,7 @@ use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::{Cluster, Now, WallMs, WorkerId, spec};
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use crate::check;
 use crate::node::Node;

@@ -115,7 +115,7 @@ impl Journal {
         batches: impl IntoIterator<Item = &'a ReportBatch>,
     ) -> Result<(), StoreError> {
         let batches: Vec<&ReportBatch> = batches.into_iter().collect();
-        let body = postcard::to_stdvec(&batches).map_err(|e| StoreError::Encode(e.to_string()))?;
+        let body = postcard::to_vec(&batches).map_err(|e| StoreError::Encode(e.to_string()))?;
         let length = u32::try_from(body.len()).map_err(|_| {
             StoreError::Encode(format!(
                 "they have {} bytes, more than a record can hold",

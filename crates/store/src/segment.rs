@@ -99,8 +99,7 @@ pub struct Entry {
 
 /// The size of a trial's section.
 pub fn encoded_bytes(reports: &TrialReports) -> u64 {
-    let size = postcard::ser_flavors::Size::default();
-    postcard::serialize_with_flavor(reports, size).map_or(0, |bytes: usize| bytes as u64)
+    postcard::serialized_size(reports).map_or(0, |bytes| bytes as u64)
 }
 
 /// Encodes a segment. Equal reports give equal bytes.
@@ -108,13 +107,13 @@ pub fn encoded_bytes(reports: &TrialReports) -> u64 {
 /// # Errors
 /// [`StoreError::Encode`], which does not happen in practice.
 pub fn encode(reports: &BTreeMap<TrialId, TrialReports>) -> Result<Vec<u8>, StoreError> {
-    let fail = |e: postcard::Error| StoreError::Encode(e.to_string());
+    let fail = |e: postcard::SerializerError<_, _>| StoreError::Encode(e.to_string());
     let mut bytes = Vec::from(*MAGIC);
     bytes.extend_from_slice(&FORMAT.to_le_bytes());
     bytes.extend_from_slice(&[0; 2]);
     let mut index = Vec::with_capacity(reports.len());
     for (trial, attempts) in reports {
-        let section = postcard::to_stdvec(attempts).map_err(fail)?;
+        let section = postcard::to_vec(attempts).map_err(fail)?;
         index.push(Entry {
             trial: *trial,
             offset: bytes.len() as u64,
@@ -125,7 +124,7 @@ pub fn encode(reports: &BTreeMap<TrialId, TrialReports>) -> Result<Vec<u8>, Stor
         bytes.extend_from_slice(&section);
     }
     let index_offset = bytes.len() as u64;
-    let index = postcard::to_stdvec(&index).map_err(fail)?;
+    let index = postcard::to_vec(&index).map_err(fail)?;
     bytes.extend_from_slice(&index);
     bytes.extend_from_slice(&index_offset.to_le_bytes());
     bytes.extend_from_slice(&crc32c::crc32c(&index).to_le_bytes());

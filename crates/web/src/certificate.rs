@@ -16,11 +16,21 @@ use x509_cert::crl::TbsCertList;
 use x509_cert::der::asn1::{Any, Ia5String, OctetString};
 use x509_cert::der::oid::db::{rfc4519, rfc5280, rfc5912};
 use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
-use x509_cert::der::{self, Decode, DecodeOwned, Encode, Tag, Tagged};
+use x509_cert::der::{self, Decode, DecodeOwned, Encode, Tag, TagNumber, Tagged};
 use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{
     AuthorityKeyIdentifier, BasicConstraints, SubjectAltName, SubjectKeyIdentifier,
+};
+
+/// The tags of two optional fields of a certificate.
+const VERSION: Tag = Tag::ContextSpecific {
+    constructed: true,
+    number: TagNumber(0),
+};
+const EXTENSIONS: Tag = Tag::ContextSpecific {
+    constructed: true,
+    number: TagNumber(3),
 };
 
 #[derive(Debug)]
@@ -32,16 +42,21 @@ pub(super) struct Certificate {
 impl Certificate {
     pub fn parse(der: &[u8]) -> der::Result<Certificate> {
         Ok(Certificate {
-            fields: CertificateInner::<Raw>::from_der(der)?.tbs_certificate,
+            fields: CertificateInner::<Raw>::from_der(der)?
+                .tbs_certificate()
+                .clone(),
             der: der.to_vec().into(),
         })
     }
 
     pub fn extensions(&self) -> &[Extension] {
-        self.fields.extensions.as_deref().unwrap_or_default()
+        self.fields.extensions().map_or(&[], Vec::as_slice)
     }
 
-    pub fn extension_of<T: DecodeOwned>(&self, id: ObjectIdentifier) -> der::Result<Option<T>> {
+    pub fn extension_of<T: DecodeOwned<Error = der::Error>>(
+        &self,
+        id: ObjectIdentifier,
+    ) -> der::Result<Option<T>> {
         let found = self
             .extensions()
             .iter()
@@ -50,7 +65,9 @@ impl Certificate {
         found.transpose()
     }
 
-    pub fn extension<T: DecodeOwned + AssociatedOid>(&self) -> der::Result<Option<T>> {
+    pub fn extension<T: DecodeOwned<Error = der::Error> + AssociatedOid>(
+        &self,
+    ) -> der::Result<Option<T>> {
         self.extension_of(T::OID)
     }
 
@@ -64,8 +81,8 @@ impl Certificate {
             .unwrap_or_default();
         let key = issuer.extension::<SubjectKeyIdentifier>().ok().flatten();
         let keys = wanted.key_identifier.zip(key);
-        let serial = &issuer.fields.serial_number;
-        self.fields.issuer == issuer.fields.subject
+        let serial = issuer.fields.serial_number();
+        self.fields.issuer() == issuer.fields.subject()
             && keys.is_none_or(|(wanted, key)| wanted == key.0)
             && (wanted.authority_cert_serial_number)
                 .is_none_or(|n| n.as_bytes() == serial.as_bytes())
@@ -82,7 +99,7 @@ impl Certificate {
     }
 
     fn common_names(&self) -> impl Iterator<Item = &str> {
-        let attributes = self.fields.subject.0.iter().flat_map(|part| part.0.iter());
+        let attributes = self.fields.subject().iter();
         let names = attributes.filter(|attribute| attribute.oid == rfc4519::CN);
         names.map(|name| str::from_utf8(name.value.value()).unwrap_or_default())
     }
@@ -118,13 +135,23 @@ impl Certificate {
         if !names.is_empty() {
             extensions.push(extension(SubjectAltName::OID, &names)?);
         }
-        let fields = TbsCertificateInner {
-            version: Version::V3,
-            extensions: Some(extensions).filter(|all| !all.is_empty()),
-            ..self.fields.clone()
-        };
-        Restated::new(&self.der, fields.to_der()?)
+
+        // The library cannot change a certificate's fields, so the copy is put together from parts.
+        let mut parts = Vec::<Any>::from_der(&self.fields.to_der()?)?;
+        let tags = [VERSION, EXTENSIONS];
+        parts.retain(|part| !tags.contains(&part.tag()));
+        parts.insert(0, Any::new(VERSION, Version::V3.to_der()?)?);
+        if !extensions.is_empty() {
+            parts.push(Any::new(EXTENSIONS, extensions.to_der()?)?);
+        }
+        Restated::new(&self.der, parts.to_der()?)
     }
+}
+
+/// The fields, the algorithm and the signature of a signed document.
+fn signed_parts(der: &[u8]) -> der::Result<[Any; 3]> {
+    let parts = Vec::<Any>::from_der(der)?.try_into();
+    parts.map_err(|_| Tag::Sequence.length_error().into())
 }
 
 fn as_host(name: &str) -> Option<GeneralName> {
@@ -160,7 +187,7 @@ pub(super) struct Revocations {
 
 impl Revocations {
     pub fn parse(der: &[u8]) -> der::Result<Revocations> {
-        let [signed, _, _] = <[Any; 3]>::from_der(der)?;
+        let [signed, _, _] = signed_parts(der)?;
         let mut parts: Vec<Any> = signed.decode_as()?;
         if parts.first().is_some_and(|part| part.tag() != Tag::Integer) {
             parts.insert(0, Any::from_der(&Version::V2.to_der()?)?);
@@ -183,7 +210,7 @@ pub(super) struct Restated {
 
 impl Restated {
     fn new(original: &[u8], fields: Vec<u8>) -> der::Result<Restated> {
-        let [signed, algorithm, signature] = <[Any; 3]>::from_der(original)?;
+        let [signed, algorithm, signature] = signed_parts(original)?;
         Ok(Restated {
             der: vec![Any::from_der(&fields)?, algorithm, signature].to_der()?,
             fields,
@@ -223,7 +250,7 @@ impl SignatureVerificationAlgorithm for OnOriginals<'_> {
 /// The hash of a server's certificate that ties a login to the connection (`tls-server-end-point`,
 /// RFC 5929, 4.1). `None` for other signatures than RSA (PKCS 1) and ECDSA.
 pub fn channel_binding(der: &[u8]) -> Option<Vec<u8>> {
-    let hash = match Certificate::parse(der).ok()?.fields.signature.oid {
+    let hash = match Certificate::parse(der).ok()?.fields.signature().oid {
         // MD5 and SHA-1 are replaced by SHA-256.
         rfc5912::MD_5_WITH_RSA_ENCRYPTION
         | rfc5912::SHA_1_WITH_RSA_ENCRYPTION

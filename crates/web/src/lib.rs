@@ -188,7 +188,10 @@ fn used_proxy(url: &str, variables: Variables<'_>) -> Option<(String, String)> {
     let url: http::Uri = url.parse().ok()?;
     let (name, address) = proxy(url.scheme_str()?, variables)?;
     let matcher = Matcher::builder().all(&address).no(direct_hosts(variables));
-    matcher.build().intercept(&url).map(|_| (name, address))
+    matcher
+        .build_lossy()
+        .intercept(&url)
+        .map(|_| (name, address))
 }
 
 #[cfg(test)]

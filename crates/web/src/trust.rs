@@ -69,7 +69,7 @@ impl Trust {
             needs_root: false,
             crls: Arc::default(),
             versions: rustls::DEFAULT_VERSIONS.to_vec(),
-            algorithms: crypto::ring::default_provider().signature_verification_algorithms,
+            algorithms: bonfire_pinning::provider().signature_verification_algorithms,
         }
     }
 
@@ -149,7 +149,7 @@ impl Trust {
     /// # Errors
     /// These files cannot be read.
     pub fn config(self, identity: Option<(&Path, &Path)>) -> Result<ClientConfig, WebError> {
-        let provider = Arc::new(crypto::ring::default_provider());
+        let provider = bonfire_pinning::provider();
         let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&self.versions)
             .map_err(|e| WebError(format!("no encrypted connections: {e}")))?

@@ -223,7 +223,7 @@ impl Stage {
         let is_stopped = matches!(end, TrainingEnd::Stopped);
         let trial = self.trial;
         let ends_trial = self.is_last && (trial.workers() > 1 || self.planned_epochs().is_some());
-        let group = Some(self.group).filter(|_| !is_stopped && !ends_trial);
+        let group = (!is_stopped && !ends_trial).then_some(self.group);
         if is_stopped {
             trial.exit_stopped();
         }

@@ -16,7 +16,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("bonfire-consensus", &[]),
     ("bonfire-pinning", &[]),
     ("bonfire-launch", &["bonfire-domain", "bonfire-store"]),
-    ("bonfire-web", &["bonfire-domain"]),
+    ("bonfire-web", &["bonfire-domain", "bonfire-pinning"]),
     (
         "bonfire-proto",
         &[
@@ -35,6 +35,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "bonfire-coordinator",
         &[
+            "bonfire-pinning",
             "bonfire-domain",
             "bonfire-search",
             "bonfire-consensus",
@@ -104,6 +105,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "bonfire-serving",
         &[
+            "bonfire-pinning",
             "bonfire-client",
             "bonfire-domain",
             "bonfire-proto",

@@ -49,10 +49,6 @@ const ALLOWED: &[(&str, &str)] = &[
         "the spec in model.json",
     ),
     (
-        "crates/serving/src/model/weights/describe.rs",
-        "the spec for model.json, from which it removes two settings",
-    ),
-    (
         "crates/serving/src/server/grpc.rs",
         "inference requests, and the server's own metadata",
     ),

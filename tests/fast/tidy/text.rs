@@ -117,7 +117,11 @@ const CONFINED: &[Confined] = &[
             "crates/search/src/",
             "crates/sim/src/",
         ],
-        homes: &["crates/spec/src/spec/reference.rs"], // a test that writes a page
+        // Their tests write a page and a golden file.
+        homes: &[
+            "crates/spec/src/spec/reference.rs",
+            "crates/domain/src/stored/layout.rs",
+        ],
         reason: "a pure room is a function of its arguments, the same on every machine",
     },
     Confined {

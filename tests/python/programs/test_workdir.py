@@ -144,6 +144,17 @@ def test_processes_that_read_each_others_files_share_a_folder(running, tmp_path,
     assert "warnings" not in json.loads(running.run("sweep", "show", sweep, "-o", "json"))
 
 
+def test_a_launch_script_that_hides_the_workers_from_accelerate_does_not_start(running, tmp_path):
+    (tmp_path / "launch.sh").write_text(f"touch {tmp_path}/started\nPYTHONPATH=. accelerate launch train.py\n")
+    unused = submit(running, tmp_path, "print('trained')", resources={"workers": 2})
+    assert wait_for(running, unused, "completed").count("trained") == 2
+
+    used = submit(running, tmp_path, "", command=["sh", "launch.sh"], resources={"workers": 2})
+    wait_until(lambda: json.loads(running.run("sweep", "show", used, "-o", "json"))["state"] == "failed")
+    assert "launch.sh replaces PYTHONPATH" in running.run("trial", "show", f"{used}/0")
+    assert not (tmp_path / "started").exists()
+
+
 def test_checkpoints_of_a_run_by_hand_reach_no_trial(running, tmp_path):
     (tmp_path / "train.py").write_text("import glob; print('has', sorted(glob.glob('out/*')))")
     (tmp_path / "out").mkdir()

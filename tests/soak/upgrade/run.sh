@@ -7,7 +7,7 @@ build_release() { # COMMIT FOLDER
   git cat-file -e "$1" || { echo "this clone lacks the commit $1: run git fetch --unshallow" >&2 && exit 1; }
   rm -rf "$2" && mkdir -p "$2"
   git archive "$1" | tar --extract --directory "$2"
-  # With today's profiles and build folder, Cargo compiles no dependency again.
+  # With today's profiles and build folder, Cargo compiles only the dependencies that differ.
   sed -i '/^\[profile\.dev\]/,$d' "$2/Cargo.toml"
   sed -n '/^\[profile\.dev\]/,$p' Cargo.toml >>"$2/Cargo.toml"
   # The release's own crates get other names in that folder, so that they do not replace today's: the path of a wrapper is in these names.

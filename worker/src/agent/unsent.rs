@@ -86,9 +86,10 @@ impl UnsentFile {
     }
 
     fn write(&self, unsent: &Unsent, syncs_all: bool) -> io::Result<()> {
-        let bytes = postcard::to_extend(unsent, self.header.0.to_vec());
+        let mut bytes = self.header.0.to_vec();
+        postcard::to_extend(unsent, &mut bytes).map_err(io::Error::other)?;
         let temporary = self.path.with_extension("part");
-        fs::write(&temporary, bytes.map_err(io::Error::other)?)?;
+        fs::write(&temporary, bytes)?;
         if syncs_all {
             nix::unistd::syncfs(File::open(&temporary)?)?;
         } else {

@@ -11,7 +11,6 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -112,7 +111,7 @@ impl Authority {
 
         // Workers and commands find the authority in the chain, by its fingerprint.
         let chain = vec![signed.der().clone(), self.certificate.clone()];
-        let key = CertifiedKey::from_der(chain, key, &ring::default_provider())
+        let key = CertifiedKey::from_der(chain, key, &bonfire_pinning::provider())
             .map_err(|e| unusable(&self.path, &e))?;
         Ok(Issued {
             key: Arc::new(key),

@@ -5,7 +5,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -67,7 +66,7 @@ fn read(chain_file: &Path, key_file: &Path) -> Result<CertifiedKey, StartError> 
         return Err(unusable(chain_file, &"it does not contain a certificate"));
     }
     let key = PrivateKeyDer::from_pem_file(key_file).map_err(|e| unusable(key_file, &e))?;
-    CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| match error {
+    CertifiedKey::from_der(chain, key, &bonfire_pinning::provider()).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => {
             let text = format!("it is not the key of {}", chain_file.display());
             unusable(key_file, &text)

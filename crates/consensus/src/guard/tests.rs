@@ -2,7 +2,7 @@
 
 use raft::eraftpb::{ConfState, HardState};
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::*;
 use crate::config::HostConfig;

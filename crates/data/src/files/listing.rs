@@ -106,7 +106,7 @@ fn write_run(run: &mut Vec<Listed>, scratch: &Path, number: usize) -> Result<Pat
     let mut writer = FrameWriter::create(&path)?;
     run.sort_unstable_by(|a, b| a.path.cmp(&b.path));
     for frame in run.chunks(FRAME_FILES) {
-        writer.add(&[postcard::to_stdvec(frame).map_err(damaged)?])?;
+        writer.add(&[postcard::to_vec(frame).map_err(damaged)?])?;
     }
     run.clear();
     Ok(path)

@@ -75,7 +75,7 @@ pub(super) fn encode(entries: Vec<Entry>) -> Result<[Vec<u8>; 2], DataError> {
         details.extend_from_slice(&entry.digest.0);
         details.extend_from_slice(&entry.stamp.to_le_bytes());
     }
-    let plain = postcard::to_stdvec(&part).map_err(damaged)?;
+    let plain = postcard::to_vec(&part).map_err(damaged)?;
     let mut bytes = FORMAT.to_le_bytes().to_vec();
     zstd::stream::copy_encode(&plain[..], &mut bytes, 3).map_err(damaged)?;
     Ok([bytes, details])

@@ -365,10 +365,10 @@ impl Encoder {
                 }
             }
             (Encoding::Image { scale, .. }, Values::Pixels(pixels)) => {
-                let mut out = row[..4 * self.pixels].chunks_exact_mut(4);
+                let mut out = row[..4 * self.pixels].as_chunks_mut().0.iter_mut();
                 pixels.for_each(i, |p| {
                     if let Some(out) = out.next() {
-                        out.copy_from_slice(&((f64::from(p) * scale) as f32).to_le_bytes());
+                        *out = ((f64::from(p) * scale) as f32).to_le_bytes();
                     }
                 });
             }
@@ -414,7 +414,7 @@ impl Encoder {
 /// Writes the tokens of a text, then padding.
 fn write_tokens(text: impl Iterator<Item = u8>, row: &mut [u8]) {
     let tokens = text.map(u16::from).chain(std::iter::repeat(PAD));
-    for (out, token) in row.chunks_exact_mut(2).zip(tokens) {
-        out.copy_from_slice(&token.to_le_bytes());
+    for (out, token) in row.as_chunks_mut().0.iter_mut().zip(tokens) {
+        *out = token.to_le_bytes();
     }
 }

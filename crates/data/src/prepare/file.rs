@@ -455,7 +455,7 @@ impl EncodedRows {
             for chunk in &mut block {
                 self.remove_unused(chunk);
             }
-            let log = Some(self.rows.log()).filter(|_| self.rows.format() == Format::Images);
+            let log = (self.rows.format() == Format::Images).then_some(self.rows.log());
             let batch = self.schema.convert(block, log)?;
             let skipped = self.rows.log().take_skipped_images();
             for row in skipped.iter().rev() {

@@ -191,9 +191,11 @@ mod tests {
         let target = Target::of(&BatchTarget::Classes(classes)).unwrap();
         let refund = |row| if has_left(row) { 5.0 + noise(row) } else { 0.0 };
         assert!(follows(&target, |row| Some(refund(row))));
-        assert!(follows(&target, |row| Some(refund(row))
-            .filter(|_| row != 3)
-            .or(Some(0.0))));
+        assert!(follows(&target, |row| Some(if row == 3 {
+            0.0
+        } else {
+            refund(row)
+        })));
         assert!(follows(&target, |row| has_left(row).then(|| noise(row))));
         assert!(!follows(&target, |row| Some(
             refund(row) * f64::from(row % 2)

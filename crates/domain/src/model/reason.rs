@@ -122,8 +122,8 @@ mod tests {
                 "stopped by a user",
             ),
         ] {
-            let stored = postcard::to_stdvec(sentence).unwrap();
-            assert_eq!(postcard::to_stdvec(&reason).unwrap(), stored);
+            let stored = postcard::to_vec(sentence).unwrap();
+            assert_eq!(postcard::to_vec(&reason).unwrap(), stored);
             assert_eq!(postcard::from_bytes::<Reason>(&stored).unwrap(), reason);
         }
     }

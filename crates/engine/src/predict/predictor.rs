@@ -244,7 +244,7 @@ fn append_byte(
         tokens.resize(tokens.len().next_multiple_of(context), PAD.into());
     }
     let outputs = trainer.outputs(BatchInput::Tokens(tokens), texts.len())?;
-    let positions: Vec<&[f32]> = outputs.chunks_exact(VOCABULARY as usize).collect();
+    let (positions, _) = outputs.as_chunks::<{ VOCABULARY as usize }>();
     for (row, text) in texts.iter_mut().enumerate() {
         // The output at the last byte, without that for padding, which cannot be the next byte.
         let logits = &positions[row * context + input_length(text) - 1][..PAD.into()];

@@ -66,7 +66,7 @@ pub fn reason_line(output: &[String]) -> Option<usize> {
             return Some(at);
         }
 
-        second_choice = second_choice.or(Some(at).filter(|_| !is_ignored));
+        second_choice = second_choice.or((!is_ignored).then_some(at));
         end = start;
     }
 

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{Program, Workdir};
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::LocalBlob;
@@ -33,7 +34,8 @@ const LINES_AFTER_BARRIER: usize = 5;
 /// What the command and the uploaded scripts show. All members of a trial find the same.
 #[derive(Default)]
 pub struct ScriptFindings {
-    /// Why processes seem to read what another one writes, such as `a load after a barrier in a.py`.
+    /// Why processes seem to read what another one writes, such as
+    /// `a load after a barrier in a.py`.
     shared_files: Option<String>,
     /// The script that hides the other workers from `accelerate launch`.
     hides_workers: Option<String>,
@@ -42,10 +44,11 @@ pub struct ScriptFindings {
 impl ScriptFindings {
     pub fn of(program: &Program, archive: Option<&LocalBlob>) -> ScriptFindings {
         let mut findings = ScriptFindings::default();
-        findings.add("the command", &program.command.join(" "));
+        let command = program.command.join(" ");
+        findings.add("the command", &command, true);
         if let Some(archive) = archive {
             // An archive that cannot be read fails the attempt when it is unpacked.
-            let _ = findings.add_archive(&archive.path);
+            let _ = findings.add_archive(&archive.path, &command);
         }
         findings
     }
@@ -74,16 +77,21 @@ impl ScriptFindings {
                 eprintln!("{reads}, so they share their working directory");
             }
         }
-
-        if let Some(name) = &self.hides_workers {
-            let text = format!(
-                "{name} replaces PYTHONPATH, so accelerate launch may train a separate model on each worker: add :$PYTHONPATH to the value"
-            );
-            trial.outbox.warn("accelerate", &text);
-        }
     }
 
-    fn add_archive(&mut self, path: &Path) -> io::Result<()> {
+    /// # Errors
+    /// Each member would train a model of its own.
+    pub fn check(&self) -> Result<(), AttemptEnd> {
+        let Some(name) = &self.hides_workers else {
+            return Ok(());
+        };
+        let text = format!(
+            "{name} replaces PYTHONPATH, so accelerate launch would train a separate model on each worker: add :$PYTHONPATH to the value"
+        );
+        Err(failed(Failure::Unusable, text))
+    }
+
+    fn add_archive(&mut self, path: &Path, command: &str) -> io::Result<()> {
         let mut archive = tar::Archive::new(zstd::Decoder::new(File::open(path)?)?);
         let sources = archive.entries()?.map_while(Result::ok).filter(|entry| {
             entry.size() <= SOURCE_BYTES_MAX && entry.path().is_ok_and(|path| is_source(&path))
@@ -92,16 +100,18 @@ impl ScriptFindings {
             let mut bytes = Vec::new();
             entry.read_to_end(&mut bytes)?;
             let name = entry.path()?.display().to_string();
-            self.add(&name, &String::from_utf8_lossy(&bytes));
+            let is_started = command.contains(name.trim_start_matches("./"));
+            self.add(&name, &String::from_utf8_lossy(&bytes), is_started);
         }
         Ok(())
     }
 
-    fn add(&mut self, name: &str, text: &str) {
+    /// `is_started`: whether the text is the command, or a script that the command names.
+    fn add(&mut self, name: &str, text: &str, is_started: bool) {
         if self.shared_files.is_none() {
             self.shared_files = reads_files_of_others(text).map(|sign| format!("{sign} in {name}"));
         }
-        if self.hides_workers.is_none() && hides_workers(text) {
+        if is_started && self.hides_workers.is_none() && hides_workers(text) {
             self.hides_workers = Some(name.to_owned());
         }
     }

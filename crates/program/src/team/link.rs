@@ -91,7 +91,7 @@ impl MemberLink {
 }
 
 pub fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
-    postcard::to_stdvec(message).map_err(io::Error::other)
+    postcard::to_vec(message).map_err(io::Error::other)
 }
 
 /// Returns the first message and the remaining bytes.

@@ -88,7 +88,7 @@ pub fn note_sent(spool: &Path) -> io::Result<()> {
     let write = |name, listing| {
         fs::write(
             spool.join(name),
-            postcard::to_stdvec(listing).map_err(io::Error::other)?,
+            postcard::to_vec(listing).map_err(io::Error::other)?,
         )
     };
     write(SENT_LINKS, &links)?;

@@ -5,7 +5,7 @@
 //! them by their means (Breiman et al. 1984, Classification and regression trees, section 4.2.2).
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 
 use crate::sampler::{random_below, rng};
 use crate::space::unit;

@@ -218,7 +218,7 @@ proptest! {
         let mut replayed = fresh();
         history.iter().for_each(|event| replayed.observe(event));
         prop_assert_eq!(&replayed.suggest_many(next, 3), &expected);
-        let bytes = postcard::to_stdvec(&sampler).unwrap();
+        let bytes = postcard::to_vec(&sampler).unwrap();
         let restored: Sampler = postcard::from_bytes(&bytes).unwrap();
         prop_assert_eq!(&restored, &sampler);
         prop_assert_eq!(&restored.suggest_many(next, 3), &expected);
@@ -289,7 +289,7 @@ proptest! {
         if let Suggestion::Trial(point) = sampler.suggest(number) {
             prop_assert!(space.contains(&point), "{:?}", point);
         }
-        let bytes = postcard::to_stdvec(&sampler).unwrap();
+        let bytes = postcard::to_vec(&sampler).unwrap();
         prop_assert_eq!(&postcard::from_bytes::<Sampler>(&bytes).unwrap(), &sampler);
     }
 
@@ -351,7 +351,7 @@ fn a_long_history_of_several_objectives_has_bounded_memory() {
         }
     }
 
-    let bytes = postcard::to_stdvec(&sampler).unwrap().len();
+    let bytes = postcard::to_vec(&sampler).unwrap().len();
     let per_trial = bytes as f64 / f64::from(TRIALS);
     assert!(per_trial < 160.0, "{per_trial} bytes a trial");
     let suggestions = sampler.suggest_many(TRIALS, 3);

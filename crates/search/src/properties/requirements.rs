@@ -88,7 +88,7 @@ proptest! {
         let mut replayed = fresh;
         history.iter().for_each(|event| replayed.observe(event));
         prop_assert_eq!(&replayed.suggest_many(next, 3), &expected);
-        let bytes = postcard::to_stdvec(&sampler).unwrap();
+        let bytes = postcard::to_vec(&sampler).unwrap();
         let restored: Sampler = postcard::from_bytes(&bytes).unwrap();
         prop_assert_eq!(&restored.suggest_many(next, 3), &expected);
     }

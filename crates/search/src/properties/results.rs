@@ -120,7 +120,7 @@ proptest! {
         let mut replayed = fresh();
         history.iter().for_each(|event| replayed.observe(event));
         prop_assert_eq!(&replayed.suggest(next), &expected);
-        let bytes = postcard::to_stdvec(&sampler).unwrap();
+        let bytes = postcard::to_vec(&sampler).unwrap();
         let restored: Sampler = postcard::from_bytes(&bytes).unwrap();
         prop_assert_eq!(&restored, &sampler);
         prop_assert_eq!(&restored.suggest(next), &expected);
@@ -149,7 +149,7 @@ proptest! {
         if let Suggestion::Trial(point) = sampler.suggest(number) {
             prop_assert!(space.contains(&point), "{:?}", point);
         }
-        let bytes = postcard::to_stdvec(&sampler).unwrap();
+        let bytes = postcard::to_vec(&sampler).unwrap();
         prop_assert_eq!(&postcard::from_bytes::<Sampler>(&bytes).unwrap(), &sampler);
     }
 
@@ -264,7 +264,7 @@ fn a_long_history_has_bounded_memory() {
                 sampler.observe(&Event::Ended { number, ending });
             }
         }
-        let bytes = postcard::to_stdvec(&sampler).unwrap().len();
+        let bytes = postcard::to_vec(&sampler).unwrap().len();
         let per_trial = bytes as f64 / f64::from(TRIALS);
         assert!(per_trial < 130.0, "{kind:?}: {per_trial} bytes a trial");
         assert_eq!(sampler.suggest_many(TRIALS, 3).len(), 3);

@@ -111,7 +111,7 @@ proptest! {
 
             let numbers: BTreeSet<u32> = ahead.iter().map(|promotion| promotion.number).collect();
             prop_assert_eq!(numbers.len(), ahead.len());
-            let bytes = postcard::to_stdvec(&scheduler).unwrap();
+            let bytes = postcard::to_vec(&scheduler).unwrap();
             prop_assert_eq!(&postcard::from_bytes::<Scheduler>(&bytes).unwrap(), &scheduler);
         }
     }
@@ -224,7 +224,7 @@ impl Sweep {
 fn check_long(kind: SchedulerKind, budget: u64, sweep: &Sweep, bytes_max: f64) {
     let mut scheduler = Scheduler::new(kind, Goal::Minimize, budget).unwrap();
     sweep.run(&mut scheduler);
-    let bytes = postcard::to_stdvec(&scheduler).unwrap();
+    let bytes = postcard::to_vec(&scheduler).unwrap();
     let per_trial = bytes.len() as f64 / f64::from(sweep.trials);
     assert!(per_trial < bytes_max, "{kind:?}: {per_trial} bytes a trial");
     assert_eq!(

@@ -27,7 +27,7 @@ mod region;
 mod rprop;
 mod warping;
 
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 
 use super::history::EvaluatedTrial;
 use super::normal::quantile;

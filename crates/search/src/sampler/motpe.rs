@@ -132,7 +132,7 @@ fn weights(points: &[Losses]) -> Vec<f64> {
 
 #[cfg(test)]
 mod tests {
-    use rand_chacha::rand_core::RngCore;
+    use rand_chacha::rand_core::Rng;
 
     use super::*;
     use crate::sampler::random::rng;

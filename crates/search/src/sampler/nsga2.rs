@@ -12,7 +12,7 @@
 //! (simulated binary crossover) and Deb and Goyal 1996, with limits as in Deb's code.
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 
 use super::Context;
 use super::axes::{Axis, INACTIVE, is_inactive};

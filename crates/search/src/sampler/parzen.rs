@@ -12,7 +12,7 @@
 //! their lower limit ("magic clipping") as in Watanabe 2023, <https://arxiv.org/abs/2304.11127>,
 //! sections 3.3 and 4.
 
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 
 use super::axes::{Axes, Axis, is_inactive};
 use super::distances::Distances;
@@ -185,7 +185,7 @@ impl<'a> Parzen<'a> {
     }
 
     /// A random coordinate on axis `d` from one kernel.
-    pub(super) fn draw(&self, kernel: usize, d: usize, rng: &mut impl RngCore) -> f64 {
+    pub(super) fn draw(&self, kernel: usize, d: usize, rng: &mut impl Rng) -> f64 {
         let centre = self.centres[kernel][d];
         match &self.columns[d] {
             Column::Category { count, same, .. } => {
@@ -359,7 +359,7 @@ fn normal_mass(from: f64, to: f64) -> f64 {
 }
 
 /// A random number from a Gaussian truncated to [0, 1] (Box and Muller 1958, with rejection).
-fn truncated_normal(centre: f64, sigma: f64, rng: &mut impl RngCore) -> f64 {
+fn truncated_normal(centre: f64, sigma: f64, rng: &mut impl Rng) -> f64 {
     for _ in 0..DRAWS {
         let radius = libm::sqrt(-2.0 * libm::log(1.0 - unit(rng.next_u64())));
         let angle = std::f64::consts::TAU * unit(rng.next_u64());

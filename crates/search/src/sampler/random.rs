@@ -3,7 +3,7 @@
 //! Source: Bergstra and Bengio 2012, <https://jmlr.org/papers/v13/bergstra12a.html>.
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use crate::{Assignment, Space};
 

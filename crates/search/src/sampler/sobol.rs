@@ -7,7 +7,7 @@
 //! all bits above it, so all flips are independent, which the faster bit mixing in these papers
 //! only approximates.
 
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 
 use super::directions::direction_numbers;
 use super::random::rng;

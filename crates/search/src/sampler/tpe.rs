@@ -8,7 +8,7 @@
 //! known results.
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 
 use super::Context;
 use super::axes::INACTIVE;

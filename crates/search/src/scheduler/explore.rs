@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 
 use super::SchedulerKind;
 use crate::sampler::rng;

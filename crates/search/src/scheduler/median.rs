@@ -313,7 +313,7 @@ mod tests {
                     prop_assert!(found == expected || found.is_nan() && expected.is_nan());
                 }
                 if chance == 1 {
-                    let bytes = postcard::to_stdvec(&median).unwrap();
+                    let bytes = postcard::to_vec(&median).unwrap();
                     median = postcard::from_bytes(&bytes).unwrap();
                 }
             }

@@ -231,7 +231,8 @@ impl TrainedModel {
             let labels = predictor.targets(&batch);
             let weights = batch.weights.clone();
             let probabilities = predictor.predict_prepared(batch).map_err(cannot_predict)?;
-            for (index, (row, label)) in probabilities.chunks_exact(2).zip(labels).enumerate() {
+            let rows = probabilities.as_chunks::<2>().0.iter();
+            for (index, (row, label)) in rows.zip(labels).enumerate() {
                 scores.push((
                     row[positive] as f32,
                     label as usize == positive,

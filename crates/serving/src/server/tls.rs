@@ -15,7 +15,6 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::server::TlsStream;
 
@@ -37,7 +36,7 @@ impl Certificate {
         let create = || -> Result<Certificate, Box<dyn std::error::Error>> {
             let created = rcgen::generate_simple_self_signed([NAME.to_owned()])?;
             let key = PrivateKeyDer::Pkcs8(created.signing_key.serialize_der().into());
-            let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            let config = ServerConfig::builder_with_provider(bonfire_pinning::provider())
                 .with_safe_default_protocol_versions()?
                 .with_no_client_auth()
                 .with_single_cert(vec![created.cert.der().clone()], key)?;

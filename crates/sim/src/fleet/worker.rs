@@ -7,7 +7,7 @@ use bonfire_domain::placement::{GpuSupport, PROGRAMS, TORCH, describe_gpu, model
 use bonfire_domain::session::{Session, SessionConfig};
 use bonfire_domain::spec::{DeviceSpec, ModelSpec, Spec};
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::trainer::Run;
 

@@ -233,7 +233,7 @@ impl World<'_> {
         }
         self.send(worker_index, FromWorker::Closed);
         // With half of the seeds, the new process has another data directory.
-        let replaces = Some(self.workers[worker_index].id).filter(|_| self.scenario.seed % 4 < 2);
+        let replaces = (self.scenario.seed % 4 < 2).then_some(self.workers[worker_index].id);
         self.workers[worker_index] = self.new_worker(replaces);
         self.queue
             .after(down_ms, Event::StartWorker { worker_index });

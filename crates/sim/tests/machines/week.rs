@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bonfire_domain::cluster::{SweepState, TrialState};
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::room::Room;
 use super::{GPU, HOUR, array};

@@ -25,6 +25,11 @@ pub struct Worker {
 }
 
 impl Worker {
+    /// Whether it has no attempt, and can get none.
+    pub fn is_of_no_use(&self) -> bool {
+        self.runs.is_empty() && self.info.needs_upgrade()
+    }
+
     fn with_time(&self, now: u64, status: WorkerStatus) -> WorkerStatus {
         let job_time = self.lifetime.job_time(Now(now - self.born));
         WorkerStatus { job_time, ..status }

@@ -402,9 +402,10 @@ impl World {
             Request::Stop { job, has_failed } => {
                 let live = self.live_jobs();
                 assert!(
-                    self.worker(&job).is_none(),
+                    self.worker(&job).is_none_or(|worker| worker.is_of_no_use()),
                     "{job} is stopped although its worker runs"
                 );
+                self.end_job(&job, JobState::Ended);
                 self.jobs.remove(&job);
                 self.totals.cancels += live - self.live_jobs();
                 let last_lines = if has_failed { "bonfire: not found" } else { "" }.to_owned();

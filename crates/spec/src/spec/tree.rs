@@ -327,23 +327,26 @@ impl Builder {
     fn add(&mut self, event: Event<'_>, span: Span) -> Result<(), Problem> {
         let at = position(span.start.line(), span.start.col());
         match event {
-            Event::DocumentStart(..) if self.root.is_some() => Err(Problem::new(
+            Event::DocumentStart { .. } if self.root.is_some() => Err(Problem::new(
                 at,
                 "",
                 "a second document; a file can only have one spec",
             )),
-            Event::Scalar(_, _, _, Some(_))
-            | Event::SequenceStart(_, _, Some(_))
-            | Event::MappingStart(_, _, Some(_)) => {
+            event if event.tag().is_some() => {
                 let at = span
                     .tag_start
                     .map_or(at, |mark| position(mark.line(), mark.col()));
                 Err(Problem::new(at, "", "YAML tags (!...) are not supported"))
             }
-            Event::Scalar(text, style, anchor, None) => {
-                let raw = text.into_owned();
+            Event::Scalar {
+                value,
+                style,
+                anchor_id,
+                ..
+            } => {
+                let raw = value.into_owned();
                 let scalar = match style {
-                    ScalarStyle::Plain => Scalar::plain(&raw),
+                    ScalarStyle::Plain { .. } => Scalar::plain(&raw),
                     _ => Scalar::Text(raw.clone()),
                 };
                 self.count(at, 1)?;
@@ -351,17 +354,17 @@ impl Builder {
                     at,
                     content: Content::Scalar(scalar, raw),
                 };
-                self.finish(node, anchor, 1)
+                self.finish(node, anchor_id, 1)
             }
-            Event::SequenceStart(_, anchor, None) => {
-                self.push(at, anchor, PartialContent::List(Vec::new()))
+            Event::SequenceStart { anchor_id, .. } => {
+                self.push(at, anchor_id, PartialContent::List(Vec::new()))
             }
-            Event::MappingStart(_, anchor, None) => {
-                self.push(at, anchor, PartialContent::Map(Vec::new(), None))
+            Event::MappingStart { anchor_id, .. } => {
+                self.push(at, anchor_id, PartialContent::Map(Vec::new(), None))
             }
-            Event::SequenceEnd | Event::MappingEnd => self.pop(),
-            Event::Alias(id) => {
-                let Some((node, size)) = self.anchors.get(&id) else {
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.pop(),
+            Event::Alias { anchor_id, .. } => {
+                let Some((node, size)) = self.anchors.get(&anchor_id) else {
                     return Err(Problem::new(at, "", "an alias inside its own anchor"));
                 };
                 let node = node.clone();

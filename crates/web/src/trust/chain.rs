@@ -179,7 +179,7 @@ impl Rules<'_> {
         for authority in intermediates.iter().chain(last) {
             require(signed.names_as_issuer(authority), Refusal::UNTRUSTED)?;
             self.check_authority(authority, below)?;
-            below += usize::from(authority.fields.subject != authority.fields.issuer);
+            below += usize::from(authority.fields.subject() != authority.fields.issuer());
             signed = authority;
         }
         let is_complete = !self.needs_root || last.is_none_or(Certificate::is_root);
@@ -196,7 +196,7 @@ impl Rules<'_> {
             // Old roots. webpki accepts no intermediate certificate without constraints.
             None => {
                 may_sign.is_some()
-                    || (authority.fields.version == Version::V1 && authority.is_root())
+                    || (authority.fields.version() == Version::V1 && authority.is_root())
                     || has_bit(authority, NETSCAPE_TYPE, NETSCAPE_AUTHORITY)? == Some(true)
             }
         };
@@ -218,11 +218,11 @@ impl Rules<'_> {
 
         // webpki does not look for the trusted certificate in the lists.
         let mut crls = self.crls.iter().map(|list| &list.fields);
-        let list = crls.find(|list| list.issuer == authority.fields.issuer);
+        let list = crls.find(|list| list.issuer == *authority.fields.issuer());
         let mut revoked = list
             .iter()
             .flat_map(|list| list.revoked_certificates.iter().flatten());
-        let serial = authority.fields.serial_number.as_bytes();
+        let serial = authority.fields.serial_number().as_bytes();
         require(
             revoked.all(|one| one.serial_number.as_bytes() != serial),
             Refusal::REVOKED,
@@ -231,7 +231,7 @@ impl Rules<'_> {
 
     /// The rules for servers and authorities alike.
     fn check_common(&self, certificate: &Certificate) -> Result<(), Refusal> {
-        let validity = &certificate.fields.validity;
+        let validity = certificate.fields.validity();
         let [start, end] =
             [validity.not_before, validity.not_after].map(|t| t.to_unix_duration().as_secs());
         require(

@@ -136,7 +136,7 @@ impl Loader {
                 tree,
                 place,
             });
-            key.extend(source.folder.bytes().chain([b'/']).chain(version.0));
+            key.extend(source.folder.bytes().chain(*b"/").chain(version.0));
             blobs.extend(files);
         }
 

@@ -71,7 +71,7 @@ impl CheckTraining {
             TrainingPart::Uninterrupted(file) => {
                 train(trainer, &batch, 0..STEPS / 2, STEPS / 2)?;
                 let Saved { weights, optimizer } = trainer.save()?;
-                let bytes = postcard::to_stdvec(&(weights, optimizer)).map_err(backend_error)?;
+                let bytes = postcard::to_vec(&(weights, optimizer)).map_err(backend_error)?;
                 std::fs::write(file, bytes).map_err(backend_error)?;
             }
             TrainingPart::Resumed(file) => {

@@ -27,19 +27,21 @@ pub fn platform(file: &[u8]) -> Option<Platform> {
 /// A section has a linked list of the needed libraries, each with a linked list of its needed
 /// versions.
 fn newest_glibc(file: &[u8]) -> Option<(u16, u16)> {
-    let headers: Vec<&[u8]> = file
+    let headers: Vec<&[u8; 64]> = file
         .get(number(file, 40, 8)?..)?
-        .chunks_exact(64)
+        .as_chunks::<64>()
+        .0
+        .iter()
         .take(number(file, 60, 2)?)
         .collect();
-    let content = |header: &[u8]| {
+    let content = |header: &[u8; 64]| {
         file.get(number(header, 24, 8)?..)?
             .get(..number(header, 32, 8)?)
     };
     let needs = headers
         .iter()
-        .find(|header| number(header, 4, 4) == Some(SHT_GNU_VERNEED))?;
-    let names = content(headers.get(number(needs, 40, 4)?)?)?;
+        .find(|header| number(**header, 4, 4) == Some(SHT_GNU_VERNEED))?;
+    let names = content(headers.get(number(*needs, 40, 4)?)?)?;
     let lists =
         entries(content(needs)?).filter_map(|library| library.get(number(library, 8, 4)?..));
     let versions = lists.flat_map(entries).filter_map(|version| {

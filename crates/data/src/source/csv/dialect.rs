@@ -16,7 +16,7 @@ const ROWS: usize = 256;
 /// is a row index.
 const CELLS_MAX: usize = COLUMNS_MAX + 2;
 /// Possible delimiters. If two fit equally well, the first is chosen.
-const DELIMITERS: [u8; 4] = [b',', b'\t', b';', b'|'];
+const DELIMITERS: [u8; 4] = *b",\t;|";
 /// Stands for any number of blanks and tabs.
 pub(super) const BLANKS: u8 = b' ';
 /// The share of the rows that must have the same number of values, if the extension does not say

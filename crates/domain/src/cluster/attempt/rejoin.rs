@@ -67,7 +67,7 @@ impl Cluster {
             &spec.train.device,
             spec.train.virtual_shards,
         );
-        Some(Digest::of(&postcard::to_stdvec(&parts).ok()?))
+        Some(Digest::of(&postcard::to_vec(&parts).ok()?))
     }
 
     /// Whether nothing has happened to a trial since this attempt was lost with its worker.

@@ -21,7 +21,7 @@ impl Sweep {
 
         let progress = (self.next, self.last_event, &self.counts, report_batches);
         let parts = (self.state.name(), self.ended, &self.spec_text, progress);
-        let bytes = postcard::to_stdvec(&parts).expect("plain data can be written to a vector");
+        let bytes = postcard::to_vec(&parts).expect("plain data can be written to a vector");
         Some(Digest::of(&bytes))
     }
 }

@@ -134,7 +134,8 @@ impl Leader {
         holds.flat_map(|hold| slots_held(cluster, &hold)).collect()
     }
 
-    /// Whether any worker or GPU is cordoned, outdated, unhealthy or unreachable, and may come back.
+    /// Whether any worker or GPU is cordoned, outdated, unhealthy or unreachable, and may come
+    /// back.
     pub(in crate::leader) fn expects_repair(&self, cluster: &Cluster) -> bool {
         !cluster.cordons().is_empty()
             || !self.unusable_slots(cluster).is_empty()

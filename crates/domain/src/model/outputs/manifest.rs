@@ -78,15 +78,16 @@ pub type Span = (Digest, Range<u64>);
 
 impl FileManifest {
     pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = FORMAT.to_le_bytes().to_vec();
         // Writing plain data to a vector cannot fail.
-        let bytes = postcard::to_extend(self, FORMAT.to_le_bytes().to_vec()).unwrap_or_default();
-        if !self.details.is_empty() {
-            postcard::to_extend(&(&self.links, &self.details), bytes).unwrap_or_default()
+        let _ = if !self.details.is_empty() {
+            postcard::to_extend(&(self, &self.links, &self.details), &mut bytes)
         } else if self.links.is_empty() {
-            bytes
+            postcard::to_extend(self, &mut bytes)
         } else {
-            postcard::to_extend(&self.links, bytes).unwrap_or_default()
-        }
+            postcard::to_extend(&(self, &self.links), &mut bytes)
+        };
+        bytes
     }
 
     /// Returns `None` if the bytes have another format or are not a manifest.

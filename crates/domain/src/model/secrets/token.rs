@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use crate::{Digest, hex};
+use crate::id::{Digest, hex};
 
 /// A token has this many hexadecimal digits.
 pub const DIGITS: usize = 64;

@@ -17,8 +17,8 @@ const SECRET_SUBSTRINGS: &str =
     "ACCESS_KEY API_KEY CONNECTION_STRING PASSPHRASE PASSWD PASSWORD SECRET WEBHOOK";
 /// Name endings which show that a variable only says where a secret is.
 const REFERENCE_SUFFIXES: &str = "DIR FILE ID NAME PATH";
-/// What stands before a secret in a value: a setting of a database, the HTTP header for a token, and
-/// the signatures in Azure and S3 URLs.
+/// What stands before a secret in a value: a setting of a database, the HTTP header for a token,
+/// and the signatures in Azure and S3 URLs.
 const MARKERS: [&str; 6] = [
     "password=",
     "Password=",

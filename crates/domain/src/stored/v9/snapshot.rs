@@ -55,7 +55,7 @@ pub(in crate::stored) fn read_snapshot(format: u16, body: &[u8]) -> Result<Clust
 
     // A speculative trial that the scheduler has promoted meanwhile is a regular trial.
     for id in old.sweeps.all.keys() {
-        if let Ok(sweep) = cluster.sweep_mut(crate::SweepId(*id)) {
+        if let Ok(sweep) = cluster.sweep_mut(crate::id::SweepId(*id)) {
             let is_waiting = |number: &u32| sweep.scheduler.is_at_rung(*number);
             sweep.speculative_trials.retain(is_waiting);
         }

@@ -21,8 +21,7 @@ pub enum FrameError {
 pub fn encode<T: Serialize>(message: &T, out: &mut Vec<u8>) -> Result<(), FrameError> {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
-    let written = postcard::to_extend(message, std::mem::take(out));
-    *out = written.map_err(|e| FrameError::Postcard(e.to_string()))?;
+    postcard::to_extend(message, out).map_err(|e| FrameError::Postcard(e.to_string()))?;
     let found = out.len() - start - 4;
     match u32::try_from(found) {
         Ok(length) if found <= FRAME_BYTES_MAX => {

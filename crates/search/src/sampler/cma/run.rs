@@ -1,6 +1,6 @@
 //! A run of CMA-ES: a distribution from its start until it has converged.
 
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 use serde::{Deserialize, Serialize};
 
 use super::categories::Categories;

@@ -8,7 +8,7 @@
 //! <https://doi.org/10.1016/j.neucom.2019.11.004>). Gradients are computed without rounding.
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 
 use super::failures::FailureModel;
 use super::posterior::Posterior;

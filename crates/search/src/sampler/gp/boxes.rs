@@ -189,7 +189,7 @@ fn log_difference(a: f64, b: f64) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use rand_chacha::rand_core::RngCore;
+    use rand_chacha::rand_core::Rng;
 
     use super::*;
     use crate::sampler::random::rng;

@@ -131,7 +131,7 @@ fn evenly(all: &[usize], count: usize) -> Vec<usize> {
 
 #[cfg(test)]
 mod tests {
-    use rand_chacha::rand_core::RngCore;
+    use rand_chacha::rand_core::Rng;
 
     use super::*;
     use crate::sampler::random::rng;

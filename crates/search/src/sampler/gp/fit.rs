@@ -113,9 +113,7 @@ impl FitData<'_> {
     fn kernel(&self, x: &[f64]) -> KernelParameters {
         let d = self.axes.len();
         let mut warpings = vec![Warping::default(); d];
-        for (k, pair) in self.warped.iter().zip(x[d + 2..].chunks_exact(2)) {
-            let a = pair[0];
-            let b = pair[1];
+        for (k, &[a, b]) in self.warped.iter().zip(x[d + 2..].as_chunks().0) {
             warpings[*k] = Warping { a, b };
         }
         KernelParameters {

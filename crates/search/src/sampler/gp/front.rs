@@ -9,7 +9,7 @@
 //! Source: Emmerich, Deutz and Klinkenberg 2011, Hypervolume-based expected improvement,
 //! <https://doi.org/10.1109/CEC.2011.5949880>. The other files name their own sources.
 
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 
 use super::acquire::SearchArea;
 use super::boxes::{Boxes, Normal};

@@ -10,11 +10,10 @@ pub(super) struct Lower {
 /// on all machines.
 pub(super) fn dot(a: &[f64], b: &[f64]) -> f64 {
     let mut parts = [0.0; 8];
-    let a_blocks = a.chunks_exact(8);
-    let b_blocks = b.chunks_exact(8);
-    let rest = a_blocks.remainder().iter().zip(b_blocks.remainder());
-    let rest: f64 = rest.map(|(x, y)| x * y).sum();
-    for (x, y) in a_blocks.zip(b_blocks) {
+    let (a_blocks, a_rest) = a.as_chunks::<8>();
+    let (b_blocks, b_rest) = b.as_chunks::<8>();
+    let rest: f64 = a_rest.iter().zip(b_rest).map(|(x, y)| x * y).sum();
+    for (x, y) in a_blocks.iter().zip(b_blocks) {
         for (part, (x, y)) in parts.iter_mut().zip(x.iter().zip(y)) {
             *part += x * y;
         }

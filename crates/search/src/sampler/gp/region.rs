@@ -11,7 +11,7 @@
 //! length, which gave better results than sides in proportion to length scales, and half as many
 //! failures are tolerated, because each costs a training.
 
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 
 use super::TRIALS_MAX;
 use crate::sampler::Context;
@@ -77,7 +77,7 @@ impl Region {
     }
 
     /// A random point in the region. Parameters that are inactive at the centre stay so.
-    pub(super) fn draw(&self, axes: &Axes, rng: &mut impl RngCore) -> Vec<f64> {
+    pub(super) fn draw(&self, axes: &Axes, rng: &mut impl Rng) -> Vec<f64> {
         let share = CHANGED_COORDINATES / axes.len() as f64;
         let mut point = self.centre.clone();
         for (at, axis) in point.iter_mut().zip(axes.all()) {

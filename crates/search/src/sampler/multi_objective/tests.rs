@@ -1,7 +1,7 @@
 //! Tests with several objectives.
 #![allow(clippy::unwrap_used)]
 
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng;
 
 use super::*;
 use crate::Goal::{Maximize, Minimize};

@@ -106,7 +106,7 @@ proptest! {
             observe(&mut pasha, number, *at, value);
             prop_assert_eq!(pasha.top > top, expected);
             if restart == 0 {
-                let bytes = postcard::to_stdvec(&pasha).unwrap();
+                let bytes = postcard::to_vec(&pasha).unwrap();
                 let restored: Pasha = postcard::from_bytes(&bytes).unwrap();
                 prop_assert_eq!(&restored, &pasha);
                 pasha = restored;

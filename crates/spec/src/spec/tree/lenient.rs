@@ -5,7 +5,7 @@ use serde_json::Value as Json;
 use serde_saphyr::granit_parser::{Event, ScalarStyle, Span, Tag};
 
 use super::super::problem::Problem;
-use super::{Builder, Content, Entry, Node, Scalar, position};
+use super::{Builder, Content, Entry, Node, PartialContent, Scalar, position};
 
 impl Builder {
     pub(super) fn add_leniently(
@@ -24,16 +24,21 @@ impl Builder {
         let has_other_type = core_tag.is_some() && !is_text;
         let is_base64 = event.tag().is_some_and(|tag| tag.original() == "!!binary");
 
+        let at = position(span.start.line(), span.start.col());
         match event {
-            Event::Scalar(text, style, anchor, _) => {
-                let at = position(span.start.line(), span.start.col());
-                let mut raw = text.into_owned();
+            Event::Scalar {
+                value,
+                style,
+                anchor_id,
+                ..
+            } => {
+                let mut raw = value.into_owned();
                 if is_base64 {
                     let decoded = serde_saphyr::from_str(&format!("!!binary {raw:?}"));
                     raw = decoded
                         .map_err(|_| Problem::new(at, "", "!!binary needs a text in Base64"))?;
                 }
-                let is_plain = style == ScalarStyle::Plain && !is_text && !is_base64;
+                let is_plain = matches!(style, ScalarStyle::Plain { .. }) && !is_text && !is_base64;
                 let scalar = if is_plain || has_other_type {
                     Scalar::plain_leniently(&raw)
                 } else {
@@ -41,13 +46,13 @@ impl Builder {
                 };
                 self.count(at, 1)?;
                 let content = Content::Scalar(scalar, raw);
-                self.finish(Node { at, content }.below(key), anchor, 1)
+                self.finish(Node { at, content }.below(key), anchor_id, 1)
             }
-            Event::SequenceStart(style, anchor, _) => {
-                self.add(Event::SequenceStart(style, anchor, None), span)
+            Event::SequenceStart { anchor_id, .. } => {
+                self.push(at, anchor_id, PartialContent::List(Vec::new()))
             }
-            Event::MappingStart(style, anchor, _) => {
-                self.add(Event::MappingStart(style, anchor, None), span)?;
+            Event::MappingStart { anchor_id, .. } => {
+                self.push(at, anchor_id, PartialContent::Map(Vec::new(), None))?;
                 if let Some(map) = self.unfinished.last_mut() {
                     map.key = key;
                 }

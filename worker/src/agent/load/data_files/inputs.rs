@@ -62,7 +62,7 @@ impl Loader {
         let plan = FolderPlan {
             setting: "inputs",
             remedy: "name only the needed files, as in SWEEP/PATH",
-            key: Digest::of(&postcard::to_stdvec(&**folder).unwrap_or_default()),
+            key: Digest::of(&postcard::to_vec(&**folder).unwrap_or_default()),
             bytes: folder.bytes(FILE_OVERHEAD_BYTES),
             blobs: &blobs,
         };

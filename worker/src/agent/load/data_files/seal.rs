@@ -43,8 +43,8 @@ pub(super) fn files_in(entry: &Path) -> PathBuf {
 /// Must be called when all files are unpacked.
 pub(super) fn seal(entry: &Path) -> io::Result<()> {
     let walk = Walk::over(entry, None, Layout::default())?;
-    let layout = postcard::to_stdvec(&walk.layout).map_err(io::Error::other)?;
-    let seal = postcard::to_stdvec(&walk.seal).map_err(io::Error::other)?;
+    let layout = postcard::to_vec(&walk.layout).map_err(io::Error::other)?;
+    let seal = postcard::to_vec(&walk.seal).map_err(io::Error::other)?;
     fs::write(entry.join(LAYOUT_FILE), layout)?;
     fs::write(entry.join(SEAL_FILE), seal)
 }

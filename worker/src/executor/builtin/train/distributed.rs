@@ -170,7 +170,7 @@ impl Training<'_> {
                 totals: self.totals.to_manifest(),
                 last_report: training_group.last_report().map(SharedReport::new),
             };
-            let state = postcard::to_stdvec(&state).map_err(|e| failed(Failure::Io, e))?;
+            let state = postcard::to_vec(&state).map_err(|e| failed(Failure::Io, e))?;
             let snapshots = self.models.snapshots().map_err(from_train_error)?;
             return Ok(training_group.send_state(&state, snapshots)?.map(|()| None));
         }

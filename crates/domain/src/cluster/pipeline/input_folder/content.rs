@@ -117,7 +117,7 @@ impl InputContent {
             [winner] => winner.parameters.as_deref(),
             _ => None,
         };
-        let bytes = postcard::to_stdvec(&(lines, parameters)).unwrap_or_default();
+        let bytes = postcard::to_vec(&(lines, parameters)).unwrap_or_default();
         InputContent {
             digest: Some(Digest::of(&bytes)),
             has_outside_links,
