@@ -139,23 +139,19 @@ impl Link {
     pub async fn open(global: &Global, if_missing: IfMissing) -> Result<Link, Error> {
         let addresses = global.addresses();
         let data = global.data_dir();
-        let fleet;
-        let local;
-        let location;
-        if addresses.is_empty() {
+        let (fleet, local, location) = if addresses.is_empty() {
             if if_missing == IfMissing::Fail && !data.join("format").exists() {
                 let text = format!("no fleet was ever started in {}", data.display());
                 return Err(Error::not_found(text).hint("run a sweep first (bonfire run SPEC), or name another fleet with --data DIR or --coordinator ADDR"));
             }
-            (fleet, local) = connect_or_start(&data, &CommandSettings::of(global)).await?;
-            location = Location::Directory(data);
+            let (fleet, local) = connect_or_start(&data, &CommandSettings::of(global)).await?;
+            (fleet, local, Location::Directory(data))
         } else {
             let token = find_token(global)?;
-            fleet = connect(&addresses, &token).await?;
-            local = Local(None);
+            let fleet = connect(&addresses, &token).await?;
             identity::check_data_flag(global, &fleet).await?;
-            location = Location::Remote { addresses, token };
-        }
+            (fleet, Local(None), Location::Remote { addresses, token })
+        };
         Link::new(global, fleet, local, location).await
     }
 

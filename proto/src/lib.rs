@@ -11,7 +11,6 @@ pub mod bodies;
 pub mod client;
 pub mod forwarded_for;
 pub mod mlflow_login;
-pub mod prometheus;
 pub mod tls;
 use tonic_prost as _; // only the generated code uses it
 

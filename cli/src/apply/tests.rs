@@ -287,7 +287,8 @@ fn unusual_notations_keep_their_meaning() {
         "source: { url: a.csv }\ntypes: &t { a: text, b: text }\nschema: { <<: [*t, { b: image, c: image }], a: numeric }",
     ] {
         let text = format!("%YAML 1.2\n---\n{DATASET}{rest}\n");
-        let released: DatasetFile = serde_saphyr::from_str(&text).unwrap();
+        // Its version of that time also read a boolean in quotes.
+        let released: DatasetFile = serde_saphyr::from_str(&text.replace("'no'", "no")).unwrap();
         assert_eq!(resolved(&text), json!(released.resolved()), "{rest}");
     }
     let text = "kind: feature_view\nname: _1\nentity: 1\ntime: y\nsql: ''\ndataset: 2\nttl:\nincremental: no\nversion: '1'";

@@ -241,7 +241,7 @@ pub struct DeleteSweep {
     /// pipeline's file instead of a sweep, all your runs of that file
     #[arg(long)]
     pub pipeline: bool,
-    /// Delete it even if the MLflow server lacks some of its results
+    /// Delete it even if the MLflow server lacks results, or only a worker has outputs
     #[arg(long)]
     pub force: bool,
 }

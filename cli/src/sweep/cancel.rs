@@ -60,7 +60,7 @@ pub async fn pipeline(global: &Global, selector: &str, save: bool) -> Outcome {
 /// `sweep delete`.
 ///
 /// # Errors
-/// The sweep has not ended, something needs it, or the MLflow server lacks some of its results.
+/// The sweep has not ended, something needs it, or it has the only copy of results.
 pub async fn delete(global: &Global, args: &DeleteSweep) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let row = own::find_sweep(&link.fleet, &args.sweep).await?;
@@ -91,7 +91,7 @@ pub async fn delete(global: &Global, args: &DeleteSweep) -> Outcome {
 ///
 /// # Errors
 /// A step is still running, another sweep needs a step, or the MLflow server lacks results of one.
-/// Nothing is deleted then.
+/// Nothing is deleted then. A step with outputs on a worker stays, as do the steps before it.
 pub async fn delete_pipeline(global: &Global, args: &DeleteSweep) -> Outcome {
     let selector = &args.sweep;
     let link = Link::open(global, IfMissing::Fail).await?;

@@ -67,6 +67,7 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
             if control.action == SweepAction::Delete {
                 deletion_guard::check_sweep(context, id).await?;
                 if !control.force {
+                    deletion_guard::check_stored(context, id).await?;
                     deletion_guard::check_sent(context, id).await?;
                 }
             }

@@ -1,4 +1,4 @@
-//! Refuses to delete anything that a deployment needs, or that the MLflow server still lacks.
+//! Refuses to delete anything that a deployment needs, and the only copy of results.
 //! `http/datasets.rs` has the first check for datasets and feature views.
 
 use bonfire_domain::SweepId;
@@ -48,6 +48,22 @@ pub(crate) async fn check_sweep(context: &Context, id: SweepId) -> Result<(), Co
     }
 
     Ok(())
+}
+
+/// Checks that the fleet has stored all outputs of a sweep that has ended.
+pub(crate) async fn check_stored(context: &Context, id: SweepId) -> Result<(), CommandError> {
+    let refusal = context.app.read(move |view| {
+        let sweep = view.cluster.sweep(id).filter(|it| it.state.is_terminal())?;
+        let (number, note) = sweep.first_left_on_worker()?;
+        Some(format!(
+            "{}/{number} has outputs that only a worker has: {note}. Copy what you need, and add --force to delete them",
+            sweep.name
+        ))
+    });
+    refusal
+        .await?
+        .map(CommandError::InvalidRequest)
+        .map_or(Ok(()), Err)
 }
 
 /// Checks that the MLflow server has all results of a sweep, if the sweep is meant for a server.

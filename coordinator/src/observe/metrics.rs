@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bonfire_domain::cluster::UserGpus;
 use bonfire_domain::view::MachineDocument;
 use bonfire_domain::view::alerts::AlertDocument;
-use bonfire_proto::prometheus::escape_label;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -263,8 +262,8 @@ impl Metrics {
         self.set_aside.clear();
         for (worker, device, state) in &values.set_aside {
             let labels = HoldLabels {
-                worker: escape_label(worker),
-                device: escape_label(device),
+                worker: worker.clone(),
+                device: device.clone(),
                 state,
             };
             self.set_aside.get_or_create(&labels).inc();
@@ -272,7 +271,7 @@ impl Metrics {
 
         self.needs_attention.clear();
         for alert in &values.attention {
-            let label = |name: &Option<String>| escape_label(name.as_deref().unwrap_or_default());
+            let label = |name: &Option<String>| name.clone().unwrap_or_default();
             let labels = AlertLabels {
                 state: alert.state.clone(),
                 worker: label(&alert.worker),
@@ -298,7 +297,7 @@ impl Metrics {
         self.sweeps_waiting.set(to_i64(values.sweeps_waiting));
         for (user, gpus) in values.gpus {
             let user = UserLabel {
-                user: escape_label(&user.unwrap_or_default()),
+                user: user.unwrap_or_default(),
             };
             self.gpus_used.get_or_create(&user).set(gpus.now);
             let hours = self.gpu_hours.get_or_create(&user);
@@ -317,17 +316,15 @@ impl Metrics {
         self.drift.clear();
         for (model, version, column, psi) in values.drift {
             let column = DriftLabels {
-                model: escape_label(&model),
+                model,
                 version,
-                column: escape_label(&column),
+                column,
             };
             self.drift.get_or_create(&column).set(psi);
         }
 
         self.failed_checks.clear();
         for (dataset, check, rows) in values.failed_checks {
-            let dataset = escape_label(&dataset);
-            let check = escape_label(&check);
             let check = DatasetCheckLabels { dataset, check };
             let rows = i64::try_from(rows).unwrap_or(i64::MAX);
             self.failed_checks.get_or_create(&check).set(rows);
@@ -361,7 +358,7 @@ mod tests {
             ..GaugeValues::default()
         });
         for label in ["model", "column", "dataset", "check", "user"] {
-            let expected = format!(r#"{label}="\"a\\b\"\nc""#);
+            let expected = format!(r#"{label}="\"a\\b\"{}\nc""#, '\r');
             assert!(text.contains(&expected), "{text}");
         }
     }

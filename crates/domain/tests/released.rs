@@ -1,7 +1,7 @@
 //! Reads the files in `tests/released`, which released versions wrote.
 #![allow(clippy::unwrap_used)]
 
-use bonfire_domain::cluster::{ONLY_FOR_THE_BEST, Sweep, SweepState, TrialState};
+use bonfire_domain::cluster::{Sweep, SweepState, TrialState};
 use bonfire_domain::model::checkpoint::CheckpointManifest;
 use bonfire_domain::stored::{DecodeError, convert_snapshot};
 use bonfire_domain::{Attempt, Cluster, Digest, WallMs, WorkerId};
@@ -68,7 +68,9 @@ fn the_sections_of_format_9_have_their_values() {
     let started = open.history.last().unwrap().started;
     assert_eq!(open.limit_start().unwrap().0 - started.0, 20_185_908);
     let many = sweep(&cluster, "many-files-jy6");
-    let note = |names| vec![format!("not kept ({ONLY_FOR_THE_BEST}): {names}")];
+    let why =
+        "only the best trial keeps more than 100 files and 100 MB; name it in the spec under keep";
+    let note = |names| vec![format!("not kept ({why}): {names}")];
     assert!(many.not_kept(0).is_empty());
     assert_eq!(many.not_kept(1), note("out/200.txt, out/201.txt"));
     assert_eq!(many.not_kept(2), note("out/145.txt, out/146.txt"));

@@ -2,9 +2,13 @@
 //! stacks and kept files.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 
-use bonfire_domain::model::secrets::{Secrets, hide_marked, secret_values};
+use bonfire_domain::model::secrets::{Secrets, hide_marked, is_unusual, secret_values};
 use bonfire_domain::spec::Program;
+use memchr::memmem;
 
 use crate::variables::{Variables, worker_variables};
 
@@ -12,6 +16,8 @@ use crate::variables::{Variables, worker_variables};
 const REDACTED: &str = "***";
 /// Shorter secrets are not hidden, because ordinary words might match.
 const SECRET_BYTES_MIN: usize = 4;
+/// Files are searched in pieces of this size.
+const PIECE_BYTES: u64 = 1 << 20;
 
 /// The texts that must not be shown. `names`: `secrets` in the spec.
 pub fn secrets_of(names: &[String]) -> Vec<String> {
@@ -49,6 +55,38 @@ pub fn has_secret(text: &str, secrets: &[String]) -> bool {
     secrets.any(|secret| secret.len() >= SECRET_BYTES_MIN && text.contains(secret.as_str()))
 }
 
+/// The first file at or below `path` that has one of the secrets. Only unusual secrets count,
+/// because the bytes of large weights would match a short one by chance.
+///
+/// # Errors
+/// A file cannot be read.
+pub fn file_with_secret(path: &Path, secrets: &[String]) -> io::Result<Option<PathBuf>> {
+    let unusual = || secrets.iter().filter(|secret| is_unusual(secret));
+    let Some(longest) = unusual().map(String::len).max() else {
+        return Ok(None);
+    };
+
+    if path.is_dir() {
+        for entry in fs::read_dir(path)? {
+            if let Some(file) = file_with_secret(&entry?.path(), secrets)? {
+                return Ok(Some(file));
+            }
+        }
+        return Ok(None);
+    }
+
+    let mut file = File::open(path)?;
+    let mut piece = Vec::new();
+    while file.by_ref().take(PIECE_BYTES).read_to_end(&mut piece)? > 0 {
+        if unusual().any(|secret| memmem::find(&piece, secret.as_bytes()).is_some()) {
+            return Ok(Some(path.to_owned()));
+        }
+        // A secret may begin in this piece and end in the next one.
+        piece.drain(..piece.len().saturating_sub(longest));
+    }
+    Ok(None)
+}
+
 /// Replaces these secrets in a text, and those that show by their form.
 pub fn redact(line: &str, secrets: &[String]) -> String {
     let mut text = line.to_owned();
@@ -71,6 +109,21 @@ mod tests {
         let worker = BTreeMap::from([("KEY".to_owned(), value)]);
         let expected = ["-----BEGIN KEY-----", "abcd1234"];
         assert_eq!(secret_lines(&["KEY".to_owned()], &worker), expected);
+    }
+
+    #[test]
+    fn a_secret_is_found_at_any_place_of_a_large_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("weights");
+        let secrets = ["hf_MARKED".to_owned(), "word".to_owned()];
+        for before in (0..12).map(|back| PIECE_BYTES as usize - back) {
+            fs::write(&file, "\0".repeat(before) + "hf_MARKED").unwrap();
+            let found = file_with_secret(folder.path(), &secrets).unwrap();
+            assert_eq!(found.as_ref(), Some(&file));
+        }
+
+        fs::write(&file, "a word and hf_MARKE").unwrap();
+        assert_eq!(file_with_secret(&file, &secrets).unwrap(), None);
     }
 
     #[test]

@@ -3,12 +3,15 @@
 
 mod names;
 
+use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use bonfire_domain::cluster::list_names;
-use bonfire_domain::model::secrets::{has_token, how_to_pass, is_unusual, secrets_in, token};
+use bonfire_domain::model::secrets::{
+    has_token, how_to_pass, is_literal, is_unusual, secrets_in, token,
+};
 use memchr::memmem;
 use regex::bytes::Regex;
 
@@ -34,6 +37,16 @@ static PRIVATE_KEY: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(pattern).expect("the pattern is valid")
 });
 
+/// The password in an address.
+static LOGIN: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = r#"(?-u)://[\w.%-]*:([[:graph:]&&[^/@"'\\]]+)@\w"#;
+    Regex::new(pattern).expect("the pattern is valid")
+});
+/// Parts of the passwords in examples.
+const PLACEHOLDERS: [&str; 7] = [
+    "change", "example", "pass", "secret", "token", "xxx", "your",
+];
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Send,
@@ -54,12 +67,15 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// A filter that also knows the secrets in the environment of this process.
+    /// A filter that also knows the secrets in the environment of this process, and in the `.env`
+    /// of its folder.
     pub fn of_shell() -> Filter {
+        let text = |text: OsString| text.to_string_lossy().into_owned();
+        let own = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
+        let file = std::fs::read_to_string(".env").unwrap_or_default();
+
         let mut filter = Filter::default();
-        for (name, value) in std::env::vars_os() {
-            let name = name.to_string_lossy();
-            let value = value.to_string_lossy();
+        for (name, value) in own.chain(file.lines().filter_map(assignment)) {
             let secrets = secrets_in(&name, &value).into_iter();
             let unusual = secrets.filter(|secret| is_unusual(secret));
             let named = unusual.map(|secret| (name.to_string(), secret.to_owned()));
@@ -150,13 +166,38 @@ impl Filter {
 
         // Such a file may be code or settings, without which the program would do something else.
         let variable = self.variables.iter().find(|(_, secret)| contains(secret));
-        Ok(variable.map_or(Verdict::Send, |(name, _)| {
-            Verdict::Refuse(format!(
-                "has the value of {name}, which all readers of the fleet could download: remove the value, {}",
-                how_to_pass(name)
-            ))
-        }))
+        let (what, name) = match variable {
+            Some((name, _)) => (format!("the value of {name}"), name.as_str()),
+            None if !self.is_for_data && has_login(&start) => {
+                ("a password in an address".to_owned(), "PASSWORD")
+            }
+            None => return Ok(Verdict::Send),
+        };
+        Ok(Verdict::Refuse(format!(
+            "has {what}, which all readers of the fleet could download: remove the value, {}",
+            how_to_pass(name)
+        )))
     }
+}
+
+/// The name and the value in a line of a `.env` file, unless the value is only an example.
+fn assignment(line: &str) -> Option<(String, String)> {
+    let (name, value) = line.split_once('=')?;
+    let name = name.split_whitespace().last()?;
+    let value = value.split_whitespace().next()?.trim_matches(['"', '\'']);
+    (!is_example(value)).then(|| (name.to_owned(), value.to_owned()))
+}
+
+fn has_login(content: &[u8]) -> bool {
+    LOGIN.captures_iter(content).any(|found| {
+        let password = String::from_utf8_lossy(&found[1]);
+        is_unusual(&password) && !is_example(&password)
+    })
+}
+
+fn is_example(secret: &str) -> bool {
+    let lower = secret.to_ascii_lowercase();
+    !is_literal(secret) || PLACEHOLDERS.iter().any(|word| lower.contains(word))
 }
 
 /// Whether one of the `entries` of a spec's `files` is this very file, or is the place of
@@ -246,6 +287,10 @@ mod tests {
         for (name, text) in [
             ("a/.env.local", ""),
             ("prod.env", ""),
+            (".env~", ""),
+            ("secrets.toml.bak", ""),
+            (".ipynb_checkpoints/secrets-checkpoint.yaml", ""),
+            ("hf_token.txt", ""),
             (".streamlit/secrets.toml", ""),
             ("a.txt", "-----BEGIN RSA PRIVATE KEY-----\r\nMIIEvQIBADAN"),
             ("a.json", r#"{"k": "-----BEGIN PRIVATE KEY-----\nMIIEvQIBA"#),
@@ -253,6 +298,18 @@ mod tests {
             let content = text.as_bytes();
             assert_eq!(verdict(&filter, name, content, false), Verdict::LeaveOut);
             assert_eq!(verdict(&filter, name, content, true), Verdict::Send);
+        }
+    }
+
+    #[test]
+    fn a_password_in_an_address_is_refused_unless_it_is_an_example() {
+        let judge = |password: &str| {
+            let text = format!("url: postgresql://ann:{password}@db/shop");
+            verdict(&Filter::default(), "db.yaml", text.as_bytes(), false)
+        };
+        assert!(matches!(judge("k7Qw-91xz"), Verdict::Refuse(_)));
+        for example in ["postgres", "YOUR_PASSWORD", "${DB_PW_1}", "<api-key>", "%s"] {
+            assert_eq!(judge(example), Verdict::Send, "{example}");
         }
     }
 

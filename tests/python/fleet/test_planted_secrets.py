@@ -210,6 +210,9 @@ def test_no_way_of_submitting_lets_a_secret_out(team):
         ('bonfire run -- python train.py --token="$HF_TOKEN"', "secrets: [HF_TOKEN]"),
         ('bonfire run -- python train.py "$DATABASE_URL"', "secrets: [DATABASE_URL]"),
         ("bonfire run --set env.API_KEY=MARKED -- true", "secrets: [API_KEY]"),
+        ("bonfire run -- env WANDB_API_KEY=MARKED456 true", "has a password or a token"),
+        ("bonfire run -- true --password MARKED456", "has a password or a token"),
+        ("echo postgres://bob:MARKED456@db/a > key.py; bonfire run -- true", "key.py has a password in an address"),
         ('echo "$HF_TOKEN" > key.py; bonfire run -- true', "key.py has the value of HF_TOKEN"),
         ("bonfire run --set 'files=[., ann.token]' -- true", "ann.token holds a token"),
         ("bonfire run --set 'files=[copy-of-monday]' -- true", "copy-of-monday holds a token"),
@@ -223,6 +226,69 @@ def test_a_secret_that_cannot_be_kept_back_is_refused(team, script, cause):
     (team.cwd / "key.py").unlink(missing_ok=True)
     assert done.returncode == 2 and cause in done.stderr and MARK not in done.stderr, done.stderr
     assert len(team.json("sweep", "list")) == len(before)
+
+
+@pytest.mark.parametrize(
+    "value, cause",
+    [
+        ("open('.env').read().split('=')[1]", "has the value of OPENAI_API_KEY"),
+        ("open('../project/ann.token').read()", "has a token of a fleet"),
+    ],
+)
+def test_a_function_with_a_secret_from_a_file_is_refused(team, value, cause):
+    script = f"import bonfire\nKEY = {value}\ndef loss(x): return len(KEY)\nbonfire.tune(loss, {{'x': [1]}}, trials=1, goal='minimize')"
+    write(team.cwd / "../function", {".env": f"OPENAI_API_KEY=sk-{MARK}456", "search.py": script})
+    before = team.json("sweep", "list")
+    done = team.as_ann(f"cd ../function; BONFIRE_TOKEN_FILE=../project/ann.token {sys.executable} search.py")
+    assert done.returncode != 0 and cause in done.stderr and MARK not in done.stderr, done.stderr
+    assert len(team.json("sweep", "list")) == len(before)
+
+
+SAVES_ITS_KEY = """
+import os, pathlib, tempfile, bonfire
+rank, key = os.environ.get("RANK", "0"), os.environ["HF_TOKEN"].encode()
+pathlib.Path(f"large-{rank}.log").write_bytes(bytes(17 << 20) + key)
+with tempfile.TemporaryDirectory() as folder:
+    pathlib.Path(folder, f"weights-{rank}.pt").write_text("weights")
+    pathlib.Path(folder, f"arguments-{rank}.bin").write_bytes(key)
+    bonfire.save(folder, epoch=1, shard="RANK" in os.environ)
+"""
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_checkpoint_with_a_secret_stays_on_the_worker_until_it_is_deleted_by_force(team, workers):
+    name, got = f"saves-{workers}", team.folder / f"saved-{workers}"
+    keys = {"env": ["HF_TOKEN"], "resources": {"workers": workers}}
+    write(team.cwd / f"../{name}", {"train.py": SAVES_ITS_KEY, "job.json": spec(name, **keys)})
+    done = team.as_ann(f"bonfire run ../{name}/job.json")
+    assert done.returncode == 0, done.stderr
+    sweep = team.json("sweep", "show", "last")["sweep"]
+    assert team.json("checkpoint", "list", f"{sweep}/0") == []
+
+    team.run("trial", "artifact", "get", f"{sweep}/0", ".", got)
+    assert [path.read_text() for path in got.rglob("*.*")] == ["weights"] * workers
+    kept = list((team.folder / "worker").rglob("arguments-*.bin"))
+    assert {path.name for path in kept} == {f"arguments-{rank}.bin" for rank in range(workers)}
+
+    refused = team.as_ann(f"bonfire sweep delete {sweep}")
+    assert refused.returncode != 0 and "only a worker has" in refused.stderr, refused.stderr
+    assert all(path.exists() for path in kept)
+    assert team.as_ann(f"bonfire sweep delete {sweep} --force").returncode == 0
+    wait_until(lambda: not any(path.exists() for path in kept))
+
+
+def test_a_file_that_git_tracks_is_sent_whatever_its_patterns_say(team):
+    project = team.folder / "tracked"
+    tracked = ["config.json", "data/__init__.py", "data/large.py", ".env"]
+    write(project, dict.fromkeys([*tracked, "other.json", "data/rows.csv"], "a"))
+    write(project, {".gitignore": "*.json\ndata/\n.env", ".bonfireignore": "large.py"})
+    token = team.cwd / "ann.token"
+    script = f"cd {project}; git init -q; git add -f {' '.join(tracked)}; bonfire run --token-file {token} -- true"
+    done = team.as_ann(script)
+    assert done.returncode == 0, done.stderr
+    team.run("trial", "files", "last/0", team.folder / "sent")
+    sent = {str(path.relative_to(team.folder / "sent")) for path in (team.folder / "sent").rglob("*.*")}
+    assert sent == {"config.json", "data/__init__.py", ".gitignore", ".bonfireignore"}
 
 
 def test_a_named_file_is_sent_and_a_repository_may_name_its_own_rules(team):

@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use bonfire_client::sweep::files::{IGNORE_FILE, is_environment, is_excluded, walk_of};
+use bonfire_client::sweep::files::{IGNORE_FILE, entries_of, is_environment, is_excluded};
 use bonfire_client::text;
 use bonfire_store::credentials::is_credentials;
 use ignore::WalkBuilder;
@@ -260,17 +260,19 @@ fn walk(
     scratch: &Path,
     ignores: bool,
 ) -> impl Iterator<Item = (PathBuf, fs::Metadata)> + use<> {
-    let mut walk = if ignores {
-        walk_of(root, true)
+    let scratch = scratch.to_owned();
+    let is_wanted =
+        move |entry: &ignore::DirEntry| entry.path() != scratch && !is_excluded(entry.path());
+    let entries: Vec<_> = if ignores {
+        entries_of(root, true, is_wanted).flatten().collect()
     } else {
         let mut all = WalkBuilder::new(root);
         all.standard_filters(false).follow_links(true);
-        all
+        all.filter_entry(is_wanted).build().flatten().collect()
     };
+
     let root = root.to_owned();
-    let scratch = scratch.to_owned();
-    walk.filter_entry(move |entry| entry.path() != scratch && !is_excluded(entry.path()));
-    walk.build().flatten().filter_map(move |entry| {
+    entries.into_iter().filter_map(move |entry| {
         Some((
             entry.path().strip_prefix(&root).ok()?.to_owned(),
             entry.metadata().ok()?,

@@ -6,7 +6,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::{escape_label, register};
+use super::register;
 
 #[derive(Debug)]
 pub(super) struct GpuGauges {
@@ -47,9 +47,9 @@ impl GpuGauges {
         for machine in machines {
             for gpu in &machine.gpus {
                 let labels = GpuLabels {
-                    worker: escape_label(&machine.worker),
-                    device: escape_label(&gpu.device),
-                    user: escape_label(&gpu.owners("")),
+                    worker: machine.worker.clone(),
+                    device: gpu.device.clone(),
+                    user: gpu.owners(""),
                 };
                 for (family, value) in [
                     (&self.jobs, Some(gpu.jobs.len() as i64)),

@@ -6,7 +6,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::{escape_label, register};
+use super::register;
 
 #[derive(Debug)]
 pub(crate) struct MlflowMetrics {
@@ -48,7 +48,7 @@ impl MlflowMetrics {
         self.unsent_runs.clear();
         for runs in unsent {
             let labels = UnsentLabels {
-                sweep: escape_label(&runs.sweep),
+                sweep: runs.sweep.clone(),
                 reason: runs.reason,
             };
             self.unsent_runs

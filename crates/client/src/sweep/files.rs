@@ -14,7 +14,7 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::Program;
 use bonfire_store::credentials::{Filter, is_credentials, is_data_directory};
 
-pub use self::ignore_rules::walk_of;
+pub use self::ignore_rules::entries_of;
 use crate::text;
 
 /// Maximum total size of the files.
@@ -209,8 +209,7 @@ impl Files {
             is_private && found_private.send(path.to_owned()).is_ok()
         };
 
-        let mut walk = walk_of(top, !is_inside_another);
-        walk.filter_entry(move |entry| {
+        let entries = entries_of(top, !is_inside_another, move |entry| {
             entry.depth() == 0
                 || !(is_excluded(entry.path())
                     || (without_caches && entry.path().join("CACHEDIR.TAG").exists())
@@ -218,7 +217,7 @@ impl Files {
                     || is_private(entry.path()))
         });
 
-        for file in walk.build() {
+        for file in entries {
             let (metadata, file) = match file.and_then(|file| Ok((file.metadata()?, file))) {
                 Ok(found) => found,
                 // Links to a folder above them and invalid lines in ignore files are skipped.

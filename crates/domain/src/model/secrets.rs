@@ -14,7 +14,7 @@ use regex::Regex;
 
 use super::password;
 
-pub use specs::{hide_secrets_of, how_to_pass, submitted_secrets, written_secrets};
+pub use specs::{hide_secrets_of, how_to_pass, is_literal, submitted_secrets, written_secrets};
 pub use variables::{hide_marked, hide_values, is_unusual, secret_values, secrets_in, shown_value};
 
 /// The forms of secrets, each with its replacement.

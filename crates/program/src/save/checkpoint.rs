@@ -8,6 +8,7 @@ use bonfire_domain::AttemptId;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
 use bonfire_domain::model::training_count::TrainingCount;
+use bonfire_launch::secrets::{file_with_secret, secrets_of_program};
 use bonfire_runtime::executor::full_disk::retry_if_full;
 use bonfire_runtime::executor::outbox::Outbox;
 use bonfire_runtime::executor::trial::{Position, Trial};
@@ -26,6 +27,27 @@ pub struct CheckpointPosition {
     pub value: Option<f64>,
 }
 
+/// Keeps the program's secrets out of checkpoints, which all readers of the fleet can download.
+#[derive(Clone)]
+pub(super) struct SecretCheck(Vec<String>);
+
+impl SecretCheck {
+    pub fn new(trial: &Trial<'_>) -> SecretCheck {
+        let program = trial.spec.program.as_deref();
+        SecretCheck(program.map(secrets_of_program).unwrap_or_default())
+    }
+
+    pub fn check(&self, folder: &Path) -> io::Result<()> {
+        let Some(file) = file_with_secret(folder, &self.0)? else {
+            return Ok(());
+        };
+        let name = file.file_name().unwrap_or_default().display();
+        Err(io::Error::other(format!(
+            "{name} contains a secret, so it stays on the worker; do not save keys with the weights"
+        )))
+    }
+}
+
 /// A checkpoint that the program has saved, and that is not handed to the agent yet.
 pub struct PendingCheckpoint {
     id: AttemptId,
@@ -34,6 +56,7 @@ pub struct PendingCheckpoint {
     /// A folder whose files may be hard links to the program's files, and the versions that the
     /// files must keep.
     pub linked: Option<(PathBuf, Vec<(String, Version)>)>,
+    secrets: SecretCheck,
     outbox: Outbox,
     on_full_disk: Box<dyn FnMut(&io::Error) -> bool + Send>,
 }
@@ -67,6 +90,7 @@ impl PendingCheckpoint {
             linked: None,
             manifest,
             dir: trial.begin.spool.join(format!("{CHUNKS_PREFIX}{number}")),
+            secrets: SecretCheck::new(trial),
             outbox: trial.outbox.clone(),
             on_full_disk: Box::new(trial.full_disk_handler(at.step)),
         }
@@ -87,7 +111,7 @@ impl PendingCheckpoint {
     ///   paths are copies, which are only linked.
     ///
     /// # Errors
-    /// A file cannot be read, or the disk cannot be written.
+    /// A file cannot be read or has a secret, or the disk cannot be written.
     pub fn write(mut self, paths: Vec<PathBuf>, beside: Option<&Path>) -> io::Result<()> {
         let dir = &self.dir;
         let mut bytes = 0;
@@ -116,6 +140,8 @@ impl PendingCheckpoint {
         retry_if_full(&mut self.on_full_disk, || {
             collect().inspect_err(|_| drop(fs::remove_dir_all(dir)))
         })?;
+        // The agent makes outputs of a folder that it was not told about.
+        self.secrets.check(dir)?;
         self.report(None, Vec::new(), Content::Files { bytes });
         Ok(())
     }

@@ -16,6 +16,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 
 use bonfire_collective::{Group, GroupError};
+use bonfire_domain::model::outputs::UNSTORED;
 use bonfire_domain::session::checkpoint_uploads::lost_checkpoint;
 use bonfire_launch::files::remove;
 use bonfire_runtime::executor::outbox::Outbox;
@@ -23,7 +24,7 @@ use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::{BlobSocket, ExecutorMessage};
 
 use self::waiting::{CheckpointWriteQueue, QueuedCheckpointKey};
-use super::checkpoint::PendingCheckpoint;
+use super::checkpoint::{PendingCheckpoint, SecretCheck, link_or_copy};
 use crate::folder::{BESIDE, copy};
 use crate::report::metrics::CheckpointShard;
 
@@ -53,6 +54,7 @@ pub struct CheckpointWriter {
     incomplete: BTreeMap<u64, (u64, bool)>,
     workers: u64,
     waiting: CheckpointWriteQueue,
+    secrets: SecretCheck,
     /// The thread that writes the checkpoints.
     writer: Option<(Sender<WriteTask>, JoinHandle<bool>)>,
     /// Whether another worker had ended or was lost before [`CheckpointWriter::finish`].
@@ -83,6 +85,7 @@ impl CheckpointWriter {
             incomplete: BTreeMap::new(),
             workers,
             waiting: CheckpointWriteQueue::new(trial, workers > 1),
+            secrets: SecretCheck::new(trial),
             writer: Some((sender, thread)),
             misses_worker: false,
         })
@@ -150,9 +153,10 @@ impl CheckpointWriter {
             self.incomplete.remove(&checkpoint_number);
             let waiting = self.waiting.clone();
             waiting.add_shared(&files);
+            let secrets = self.secrets.clone();
             self.send(move |peers| {
                 waiting.write(QueuedCheckpointKey::Shared(checkpoint_number), || {
-                    write(peers, files, &waiting).inspect_err(|error| {
+                    write(peers, files, &waiting, &secrets).inspect_err(|error| {
                         eprintln!("cannot save the shared checkpoint {checkpoint_number}: {error}");
                     })
                 });
@@ -234,12 +238,20 @@ pub fn delete(path: &Path) {
 /// Contributes the files of this worker. On the first worker, writes the checkpoint.
 fn write(
     peers: &mut PeerWorkers,
-    files: LocalShardFiles,
+    mut files: LocalShardFiles,
     waiting: &CheckpointWriteQueue,
+    secrets: &SecretCheck,
 ) -> io::Result<()> {
     let shared = match peers {
         PeerWorkers::None => return write_alone(files),
-        PeerWorkers::Connected { group, socket } => share(group, socket.as_ref(), &files, waiting),
+        PeerWorkers::Connected { group, socket } => {
+            if files.is_complete
+                && let Err(error) = secrets.check(&files.folder)
+            {
+                withhold(&mut files, waiting, &error);
+            }
+            share(group, socket.as_ref(), &files, waiting)
+        }
         PeerWorkers::Lost => Err(io::Error::other("the other workers cannot be reached")),
     };
 
@@ -259,6 +271,19 @@ fn write(
             }
             Err(error)
         }
+    }
+}
+
+/// Makes outputs of this worker's files, instead of a part of the checkpoint.
+fn withhold(files: &mut LocalShardFiles, waiting: &CheckpointWriteQueue, reason: &io::Error) {
+    files.is_complete = false;
+    let note = lost_checkpoint(files.epoch, reason);
+    waiting.outbox.send(&ExecutorMessage::CheckpointLost(note));
+
+    let name = format!("epoch-{}-save-{}", files.epoch, files.checkpoint_number);
+    let outputs = waiting.spool.join(UNSTORED).join(name);
+    if let Err(error) = link_or_copy(&files.folder, &outputs, true) {
+        eprintln!("cannot keep the files of the shared checkpoint: {error}");
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bonfire_proto::prometheus::escape_label;
 use http::StatusCode;
 use prometheus_client::encoding::text::encode_registry;
 use prometheus_client::metrics::counter::Counter;
@@ -40,7 +39,7 @@ impl Counts {
 
     /// The metrics in Prometheus' text format.
     pub fn text(&self, model: &str, version: &str) -> String {
-        let labels = [("model".into(), escape_label(model).into())];
+        let labels = [("model".into(), model.to_owned().into())];
         let mut registry =
             Registry::with_prefix_and_labels("bonfire_inference", labels.into_iter());
         registry.register(
@@ -55,7 +54,7 @@ impl Counts {
         );
 
         registry
-            .sub_registry_with_label(("version".into(), escape_label(version).into()))
+            .sub_registry_with_label(("version".into(), version.to_owned().into()))
             .register(
                 "model_version",
                 "The version that is served",

@@ -11,7 +11,7 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::outputs::{
     FileDetails, FileManifest, FileSet, Links, ManifestFile, PackedFiles,
 };
-use bonfire_launch::secrets::has_secret;
+use bonfire_launch::secrets::{file_with_secret, has_secret};
 use bonfire_store::credentials::{Filter, Verdict};
 use tokio::sync::mpsc;
 
@@ -19,8 +19,7 @@ use super::blocking;
 use super::list::OutputFile;
 use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 
-/// Larger files are not searched for secrets, because the bytes of large weights would match a
-/// short secret by chance.
+/// Larger files are searched before their upload begins, and not for short secrets.
 const SECRET_SCAN_BYTES_MAX: u64 = 16 << 20;
 /// The maximum size of a chunk. Up to three chunks are in memory at a time.
 const CHUNK_BYTES_MAX: u64 = 64 << 20;
@@ -188,7 +187,13 @@ impl OutputUploader {
         let verdict = Filter::default()
             .for_data()
             .judge_file(&file.path, file.bytes, false);
-        if verdict.map_err(unreadable)? != Verdict::Send {
+        let secrets = self.secrets.as_deref().unwrap_or_default();
+        if verdict.map_err(unreadable)? != Verdict::Send
+            || (file.bytes > SECRET_SCAN_BYTES_MAX
+                && file_with_secret(&file.path, secrets)
+                    .map_err(unreadable)?
+                    .is_some())
+        {
             return Err("contains a secret".to_owned());
         }
 

@@ -47,6 +47,9 @@ impl Files {
                     bytes_sent += bytes;
                     files_sent += 1;
                 }
+                Ok(Verdict::LeaveOut) if path.starts_with(FUNCTION_FOLDER) => {
+                    return Err("the function, or something that it uses, has a token of a fleet or a private key, which all readers of the fleet could download: let the function read it from a variable in secrets".to_owned());
+                }
                 Ok(Verdict::LeaveOut) => _ = self.private.insert(path.clone()),
                 Ok(Verdict::Refuse(why)) if path.starts_with(FUNCTION_FOLDER) => {
                     return Err(format!("the function, or something that it uses, {why}"));

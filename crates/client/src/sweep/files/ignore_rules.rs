@@ -1,16 +1,61 @@
 //! The rules by which git and `.bonfireignore` exclude files.
 
+use std::collections::HashSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ignore::WalkBuilder;
+use ignore::{DirEntry, WalkBuilder};
 
 use super::{IGNORE_FILE, canonical};
 
-/// A walk that follows links, and skips what `.bonfireignore` excludes.
+/// The entries at and below `top`, with links followed, and without what `.bonfireignore` excludes.
+/// A folder may be listed twice.
 ///
 /// - `asks_git`: also skips what git ignores, even outside a repository.
-pub fn walk_of(top: &Path, asks_git: bool) -> WalkBuilder {
+/// - `is_wanted`: if not, an entry is skipped with its contents.
+pub fn entries_of<F>(
+    top: &Path,
+    asks_git: bool,
+    is_wanted: F,
+) -> impl Iterator<Item = Result<DirEntry, ignore::Error>> + use<F>
+where
+    F: Fn(&DirEntry) -> bool + Clone + Send + Sync + 'static,
+{
+    let mut usual = walk_of(top, asks_git);
+    usual.filter_entry(is_wanted.clone());
+
+    // Git ignores no file that it tracks, whatever its patterns say.
+    let tracked = asks_git.then(|| tracked_despite_patterns(top)).flatten();
+    let tracked = tracked.map(|paths| {
+        let mut walk = walk_of(top, false);
+        walk.filter_entry(move |entry| paths.contains(entry.path()) && is_wanted(entry));
+        walk.build()
+    });
+    usual.build().chain(tracked.into_iter().flatten())
+}
+
+/// The files below `top` that git tracks although a pattern matches them, and their folders. `None`
+/// if there are none.
+fn tracked_despite_patterns(top: &Path) -> Option<HashSet<PathBuf>> {
+    let mut git = Command::new("git");
+    git.args([
+        "ls-files",
+        "-z",
+        "--cached",
+        "--ignored",
+        "--exclude-standard",
+    ]);
+    let listed = git.current_dir(top).output().ok()?.stdout;
+
+    let names = listed.split(|byte| *byte == 0).filter(|it| !it.is_empty());
+    let paths = names.flat_map(|name| Path::new(OsStr::from_bytes(name)).ancestors());
+    let paths: HashSet<PathBuf> = paths.map(|path| top.join(path)).collect();
+    (!paths.is_empty()).then_some(paths)
+}
+
+fn walk_of(top: &Path, asks_git: bool) -> WalkBuilder {
     let full = canonical(top);
     let repository = full.ancestors().find(|folder| folder.join(".git").exists());
 

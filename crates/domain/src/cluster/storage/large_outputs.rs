@@ -20,7 +20,7 @@ pub const NOT_KEPT_NOTES_MAX: usize = 8;
 const NAMES_MAX: usize = 10;
 /// Why a trial does not keep its large files.
 pub const ONLY_FOR_THE_BEST: &str =
-    "only the best trial keeps more than 100 files and 100 MB; name it in the spec under keep";
+    "only the best trial keeps more than 100 MB; name it in the spec under keep";
 
 /// The large files and the notes of a sweep's trials, keyed by trial number.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -140,6 +140,12 @@ impl Sweep {
             .collect()
     }
 
+    /// The first trial with outputs that only a worker has, and the note on them.
+    pub fn first_left_on_worker(&self) -> Option<(u32, &String)> {
+        let mut trials = self.outputs.trials.iter();
+        trials.find_map(|(number, trial)| Some((*number, trial.left.values().flatten().next()?)))
+    }
+
     /// A note on outputs that are still on a worker, and that were written by attempt `first` or a
     /// later attempt.
     pub(in crate::cluster) fn left_on_worker(

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::variables::{
-    can_be_hidden, hide_values, is_unusual, marked_secrets, secret_values, secrets_in,
+    assigned_secrets, can_be_hidden, hide_values, is_unusual, marked_secrets, secret_values,
+    secrets_in,
 };
 use crate::spec::{Problem, Program, Spec};
 
@@ -55,7 +56,7 @@ pub fn written_secrets(spec: &Spec, shell: &BTreeMap<String, String>) -> Vec<Pro
 
         if let Some((name, _)) = from_shell {
             problems.push(problem(key, format!("has the value of {name}"), name));
-        } else if texts.iter().any(|text| has_literal_secret(text)) {
+        } else if has_literal_secret(&texts) {
             let what = "has a password or a token".to_owned();
             problems.push(problem(key, what, "PASSWORD"));
         }
@@ -72,10 +73,16 @@ fn texts_in(value: &serde_json::Value) -> Vec<&str> {
     }
 }
 
-fn has_literal_secret(text: &str) -> bool {
-    let is_literal =
-        |part: &&str| can_be_hidden(part) && !part.contains(|c| REFERENCE_CHARACTERS.contains(c));
-    marked_secrets(text).iter().any(is_literal) || super::has_token(text.as_bytes())
+fn has_literal_secret(texts: &[&str]) -> bool {
+    let words: Vec<&str> = texts.iter().flat_map(|it| it.split_whitespace()).collect();
+    let marked = texts.iter().flat_map(|text| marked_secrets(text));
+    marked.chain(assigned_secrets(&words)).any(is_literal)
+        || texts.iter().any(|text| super::has_token(text.as_bytes()))
+}
+
+/// Whether a text in the place of a secret is one, and does not only refer to one.
+pub fn is_literal(text: &str) -> bool {
+    can_be_hidden(text) && !text.contains(|c| REFERENCE_CHARACTERS.contains(c))
 }
 
 /// The secrets that a program has got from the shell that submitted it.
@@ -123,6 +130,28 @@ mod tests {
             "command: [a]\nsetup: pip -i https://a:MARKED@b/c",
             &["setup"],
         );
+    }
+
+    #[test]
+    fn a_secret_is_found_in_options_and_assignments() {
+        for command in [
+            "[env, WANDB_API_KEY=MARKED123, a]",
+            "[sh, -c, 'HF_TOKEN=\"hf_MARKEDabcdefghijklmn\" a']",
+            "[a, --hub_token, hf_MARKEDabcdefghijklmn]",
+            "[a, --wandb-api-key=MARKED123]",
+            "[a, --password, MARKED123]",
+            "[a, db.password=MARKED123]",
+        ] {
+            check(&format!("command: {command}"), &["command"]);
+        }
+        for command in [
+            "[a, --text_key, sentence1_v2, --stop_token, 'Answer12:']",
+            "[a, --use-secret, --Data2024, --password-file, Keys/db1]",
+            "[sh, -c, 'a --api-key $OPENAI_API_KEY']",
+            "[a, --max_tokens, '1000000000000000000']",
+        ] {
+            check(&format!("command: {command}"), &[]);
+        }
     }
 
     #[test]

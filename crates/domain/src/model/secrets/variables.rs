@@ -35,6 +35,8 @@ const SECRET_DIGITS_MIN: usize = 12;
 /// A shorter text of lower-case letters may be a word of any file, such as `postgres`.
 const UNUSUAL_LETTERS_MIN: usize = 20;
 const UNUSUAL_BYTES_MIN: usize = 8;
+/// A generated key has so many letters and digits in a row.
+const KEY_RUN_MIN: usize = 16;
 
 /// The secret parts of a variable: all lines of its value if its name shows a secret, and any
 /// password, token or signature in the value.
@@ -59,6 +61,27 @@ pub(super) fn marked_secrets(text: &str) -> Vec<&str> {
         }
     }
     parts
+}
+
+/// The secrets that the words of a command give to options or variables, as in `--password X`,
+/// `--hub-token=X` and `API_KEY=X`.
+pub(super) fn assigned_secrets<'a>(words: &[&'a str]) -> Vec<&'a str> {
+    let joined = words.iter().filter_map(|word| word.split_once('='));
+    let pairs = words.array_windows().map(|[name, value]| (*name, *value));
+    let is_option = |(name, value): &(&str, &str)| {
+        name.starts_with("--") && !name.contains('=') && !value.starts_with('-')
+    };
+
+    let secret_of = |(name, value): (&str, &'a str)| {
+        let name = name.to_ascii_uppercase().replace(['-', '.'], "_");
+        let value = value.trim_matches(['\'', '"', ';']);
+        // Scripts have many options such as `--text_key sentence1` and `--stop_token Answer:`.
+        let mut runs = value.split(|c: char| !c.is_ascii_alphanumeric());
+        let is_clear = has_secret_substring(&name) || runs.any(|run| run.len() >= KEY_RUN_MIN);
+        (is_secret_by_name(&name, value) && is_unusual(value) && is_clear).then_some(value)
+    };
+    let all = joined.chain(pairs.filter(is_option));
+    all.filter_map(secret_of).collect()
 }
 
 /// Hides the tokens of fleets, and what [`marked_secrets`] finds, in a program's output. Unlike
@@ -134,9 +157,12 @@ fn is_secret_by_name(name: &str, value: &str) -> bool {
         && !is_in(HARMLESS_QUALIFIERS, second_last)
         && name != "PWD"
         && !(is_in(AMBIGUOUS_SUFFIXES, last) && value.chars().all(is_plain));
-    let has_secret_substring = SECRET_SUBSTRINGS.split(' ').any(|part| name.contains(part))
-        && !is_in(REFERENCE_SUFFIXES, last);
-    (has_secret_suffix || has_secret_substring) && !is_setting(value)
+    (has_secret_suffix || has_secret_substring(name)) && !is_setting(value)
+}
+
+fn has_secret_substring(name: &str) -> bool {
+    let last = name.rsplit('_').next().unwrap_or_default();
+    SECRET_SUBSTRINGS.split(' ').any(|part| name.contains(part)) && !is_in(REFERENCE_SUFFIXES, last)
 }
 
 /// Whether a value is a switch, a small count, a special token of a tokenizer, or a path.
