@@ -160,6 +160,7 @@ def tokenizer(lowercase: bool = True) -> dict[str, Any]:
             "type": "BertNormalizer",
             "clean_text": True,
             "handle_chinese_chars": True,
+            "strip_accents": None,
             "lowercase": lowercase,
         },
         "pre_tokenizer": {"type": "BertPreTokenizer"},

@@ -59,26 +59,22 @@ fn values_of_a_discarded_start_do_not_count() {
 }
 
 #[test]
-fn the_best_trial_keeps_large_files_also_if_it_comes_later() {
+fn beaten_trials_keep_all_their_small_files() {
     let fleet = Fleet::new();
-    // 101 files are beyond the usual limit, too.
     let script =
         "mkdir -p out/parts; for n in $(seq 101); do echo $1 > out/parts/$n; done; echo loss $1";
     let spec = grid(&fleet, script, "[2, 3]");
     let shown = fleet.run(["run", &spec]).exits(0).stdout;
-    assert!(
-        shown.contains("/1: not kept (only the best trial"),
-        "{shown}"
-    );
+    assert!(!shown.contains("not kept"), "{shown}");
     grid(&fleet, script, "[2, 3, 1]");
     let document = fleet
         .run(["run", &spec, "--resume", "-o", "json"])
         .exits(0)
         .json();
     assert_eq!(column(&document, "value"), json!([2.0, 3.0, 1.0]));
-    for (trial, count) in [("last/0", 100), ("last/1", 100), ("best", 101)] {
+    for trial in ["last/0", "last/1", "best"] {
         let listed = fleet.run(["trial", "artifact", "list", trial, "-o", "json"]);
-        assert_eq!(listed.json().as_array().unwrap().len(), count, "{trial}");
+        assert_eq!(listed.json().as_array().unwrap().len(), 101, "{trial}");
     }
     fleet
         .run(["trial", "artifact", "get", "best", "out/"])

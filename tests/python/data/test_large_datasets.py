@@ -29,7 +29,7 @@ data:
   split: { train: 0.8, valid: 0.1, test: 0.1 }
 task: classification
 model: { kind: mlp, hidden: [4] }
-train: { epochs: 4, virtual_shards: 2 }
+train: { epochs: 4, virtual_shards: 2, rows_version: 1 }
 checkpoint: { every: 1 epoch, keep: { last: 1, best: 1 } }
 """
 
@@ -103,7 +103,7 @@ def fleet(tmp_path_factory):
         file.write("x,town,note,label\n")
         for _ in range(ROWS):
             x, town = numbers.random(), numbers.randrange(200)
-            # The notes make the files large, and the towns make the prepared rows large.
+            # The notes make the files large, and with rows_version 1 the towns make the prepared rows large.
             file.write(f"{x},t{town},n{numbers.randbytes(800).hex()},{'yes' if x + town / 200 > 1 else 'no'}\n")
     with coordinators(folder, count=1) as running:
         added = run_on_small_disk(running, "dataset", "add", str(folder / "rows.csv"), "-o", "json")

@@ -236,7 +236,8 @@ def test_a_secret_that_cannot_be_kept_back_is_refused(team, script, cause):
     ],
 )
 def test_a_function_with_a_secret_from_a_file_is_refused(team, value, cause):
-    script = f"import bonfire\nKEY = {value}\ndef loss(x): return len(KEY)\nbonfire.tune(loss, {{'x': [1]}}, trials=1, goal='minimize')"
+    script = f"import bonfire\nKEY = {value}\ndef loss(x): return len(KEY)\n"
+    script += "bonfire.tune(loss, {'x': [1]}, trials=1, goal='minimize')"
     write(team.cwd / "../function", {".env": f"OPENAI_API_KEY=sk-{MARK}456", "search.py": script})
     before = team.json("sweep", "list")
     done = team.as_ann(f"cd ../function; BONFIRE_TOKEN_FILE=../project/ann.token {sys.executable} search.py")

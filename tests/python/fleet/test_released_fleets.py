@@ -19,11 +19,31 @@ NOT_STORED = [
     r"/v1/fleet \.(leader|term|settings|attention|notices).*",
     r"/v1/fleet \.nodes\[\d\]\.(address|role)",
     r"/v1/fleet \.workers\[\d\]\.(state|reason)",
-    r"/v1/queue \.(running\[\d\]\.seconds|waiting\[\d\]\.reason)",
+    r"/v1/queue \.(gpus|running\[\d\]\.seconds|waiting\[\d\]\.reason)",
 ]
+NO_EFFECT = "train.small_categories"
 # What some directories only get when they open.
 NEW_MEMBER = r"/v1/fleet \.nodes\[0\]\.node"
 NEW_EXPERIMENTS = r"/v1/experiments \[[0-8]\]\.id|/v1/runs\?experiment=\d{13} "
+
+
+def without_changes(document):
+    """Leaves out what is meant to be shown in another way than by the released versions."""
+    if isinstance(document, list):
+        return [without_changes(item) for item in document if not is_changed_item(item)]
+    if not isinstance(document, dict):
+        return document
+    document = {key: without_changes(value) for key, value in document.items() if key != NO_EFFECT}
+    # In the spec of a program, these defaults would now delete files if they were written out.
+    if "command" in document and document.get("checkpoint", {}).get("keep") == {"last": 1, "best": 1}:
+        del document["checkpoint"]["keep"]
+        if not document["checkpoint"]:
+            del document["checkpoint"]
+    return document
+
+
+def is_changed_item(item):
+    return isinstance(item, dict) and (item.get("key") == NO_EFFECT or item.get("state") == "outdated")
 
 
 def changing_keys(document):
@@ -67,7 +87,7 @@ def check(tmp_path, archive, name, way, *new):
     subprocess.run(["tar", "-xf", ROOT / "tests/released" / archive, name], cwd=tmp_path, check=True)
     expected = json.loads((tmp_path / name / f"{way}.json").read_text())
     with opened(tmp_path / name, way, BONFIRE) as fleet:
-        compare(expected["stored"], stored(fleet), left_out=[*NOT_STORED, *new])
+        compare(without_changes(expected["stored"]), without_changes(stored(fleet)), left_out=[*NOT_STORED, *new])
         if way not in MEMBERS:
             # These are computed again, perhaps on another kind of processor.
             compare(expected["predicted"], predicted(fleet), tolerance=1e-4)

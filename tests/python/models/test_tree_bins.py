@@ -85,8 +85,7 @@ def test_trials_share_only_bins_that_they_would_make_themselves(case):
     case.text("sweep", "watch", sweep["sweep"])
     assert (first[0], sortings(deep), weights(deep)) == (1, 0, first[1])
 
-    for other in {"train__small_categories": False}, {"data__missing": "mean"}:
-        count, trees = train(**other)
-        assert count == 1 and trees != first[1], other
-        # The first bins were freed meanwhile.
-        assert train() == first, other
+    count, trees = train(data__missing="mean")
+    assert count == 1 and trees != first[1]
+    # The first bins were freed meanwhile.
+    assert train() == first

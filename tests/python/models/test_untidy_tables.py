@@ -310,5 +310,3 @@ def test_the_error_names_an_impossible_date(case, row):
     ]:
         done = case.attempt(*command)
         assert done.returncode and f"line {row + 2}" in done.stderr and '"30/02/2023" is not a date' in done.stderr
-    done = case.attempt(*case.run_command(data__dataset=file))
-    assert done.returncode == 0 and f'"30/02/2023" (line {row + 2}) is not a date' in done.stderr

@@ -133,7 +133,8 @@ def test_a_shared_folder_is_saved_and_kept_once(running, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("workdir", "loads_best", "folders"), [(None, True, 1), (None, False, 2), ("separate", True, 2), ("shared", False, 1)]
+    ("workdir", "loads_best", "folders"),
+    [(None, True, 1), (None, False, 2), ("separate", True, 2), ("shared", False, 1)],
 )
 def test_processes_that_read_each_others_files_share_a_folder(running, tmp_path, workdir, loads_best, folders):
     settings = {"workdir": workdir} if workdir else {}

@@ -17,7 +17,8 @@ static int number_in(const char *variable) { return getenv(variable) ? atoi(gete
 static int fails(const char *path) {
   static _Atomic int count;
   const char *folder = getenv("STAND_IN_FOLDER");
-  if (strncmp(path, folder, strlen(folder)) != 0) return 0;
+  size_t length = strlen(folder);
+  if (strncmp(path, folder, length) != 0 || (path[length] != '/' && path[length] != '\0')) return 0;
 
   int number = ++count;
   if (number == number_in("STAND_IN_KILL_AT")) raise(SIGKILL);

@@ -22,6 +22,8 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_url(url)
         .with_retry(retry)
+        // Services that imitate Google lack its endpoint for batches.
+        .with_disable_bulk_delete(true)
         .with_http_connector(Requests::new(&Trust::system())?);
     for (key, value) in settings::<Key>("GOOGLE_") {
         builder = builder.with_config(key, value);
