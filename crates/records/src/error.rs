@@ -22,8 +22,16 @@ pub enum RunsError {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// An error of the database, usually because of a full disk.
-    #[error("the database of runs: {0}")]
+    #[error("the database of runs: {0}{hint}", hint = hint_for(.0))]
     Database(#[from] rusqlite::Error),
+}
+
+/// SQLite names a full disk only if a write has failed, and not if a sync has.
+fn hint_for(error: &rusqlite::Error) -> &'static str {
+    match error.sqlite_error_code() {
+        Some(rusqlite::ErrorCode::SystemIoFailure) => "; the disk may be full",
+        _ => "",
+    }
 }
 
 pub(crate) fn invalid(message: impl Into<String>) -> RunsError {

@@ -43,7 +43,9 @@ def without_changes(document):
 
 
 def is_changed_item(item):
-    return isinstance(item, dict) and (item.get("key") == NO_EFFECT or item.get("state") == "outdated")
+    if not isinstance(item, dict):
+        return False
+    return item.get("key") == NO_EFFECT or (item.get("state") == "outdated" and "until" in item)
 
 
 def changing_keys(document):
