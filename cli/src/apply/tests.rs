@@ -278,6 +278,13 @@ fn secrets_in_addresses_are_not_shown() {
 /// Released versions read these files with `serde_saphyr`.
 #[test]
 fn unusual_notations_keep_their_meaning() {
+    // The library of that time also read booleans and numbers in quotes.
+    let unquoted = |text: &str| {
+        let values = ["no", "0.5", "1"].iter();
+        values.fold(text.to_owned(), |text, it| {
+            text.replace(&format!("'{it}'"), it)
+        })
+    };
     for rest in [
         "source: { command: [sleep, 1.50, yes, ''], url: '' }\nkey: [007, n]\nevolve: off\nversion: 7",
         "source: { url: 'sqlite:a.db', table: 2024, query: , cursor: ~ }\nincremental: 'no'\nquarantine_max: '0.5'",
@@ -287,12 +294,11 @@ fn unusual_notations_keep_their_meaning() {
         "source: { url: a.csv }\ntypes: &t { a: text, b: text }\nschema: { <<: [*t, { b: image, c: image }], a: numeric }",
     ] {
         let text = format!("%YAML 1.2\n---\n{DATASET}{rest}\n");
-        // Its version of that time also read a boolean in quotes.
-        let released: DatasetFile = serde_saphyr::from_str(&text.replace("'no'", "no")).unwrap();
+        let released: DatasetFile = serde_saphyr::from_str(&unquoted(&text)).unwrap();
         assert_eq!(resolved(&text), json!(released.resolved()), "{rest}");
     }
     let text = "kind: feature_view\nname: _1\nentity: 1\ntime: y\nsql: ''\ndataset: 2\nttl:\nincremental: no\nversion: '1'";
-    let released: View = serde_saphyr::from_str(text).unwrap();
+    let released: View = serde_saphyr::from_str(&unquoted(text)).unwrap();
     assert_eq!(resolved(text), json!(released));
 }
 

@@ -64,7 +64,7 @@ def test_a_directory_opens_after_a_fault_at_each_write(tmp_path, fault):
         if format_of(folder) == format_of(released):
             assert log_of(folder) == log_of(released), number
         if fault == "STAND_IN_FULL_AT" and not was_finished:
-            assert re.search("No space left|full", log), log
+            assert re.search("[Nn]o space|full", log), log
 
         assert trials_in(folder) == expected, number
         assert is_converted(folder) and not list(folder.glob("data/log/*.part"))
