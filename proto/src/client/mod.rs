@@ -99,7 +99,8 @@ pub async fn reconnect(addresses: &[String], token: &Token) -> Result<Fleet, Cli
     let mut untried = addresses.iter().enumerate();
     // The last failure of each address, by the address's position.
     let mut failures = BTreeMap::new();
-    while failures.len() < addresses.len() {
+    let mut refusals = BTreeMap::new();
+    while failures.len() + refusals.len() < addresses.len() {
         if let Some((position, address)) = untried.next() {
             calls.spawn(hello_after(
                 position,
@@ -121,8 +122,18 @@ pub async fn reconnect(addresses: &[String], token: &Token) -> Result<Fleet, Cli
                 // has no leader now, but will have one after the election, so ask it again.
                 calls.spawn(hello_after(position, fleet, RETRY_PAUSE));
             }
+            // A coordinator that an upgrade has left behind must not hide the others.
+            Err(error @ ClientError::InvalidRequest(_)) => {
+                failures.remove(&position);
+                refusals.insert(position, error);
+            }
             Err(error) => return Err(error),
         }
+    }
+
+    let may_get_leader = failures.values().any(|failure| failure.cause.is_some());
+    if !may_get_leader && let Some((_, refusal)) = refusals.pop_first() {
+        return Err(refusal);
     }
 
     let describe = |(position, failure): (&usize, &ConnectFailure)| match position {

@@ -337,7 +337,10 @@ class History(RealFleet):
         self.binary = BONFIRE
         for port in self.ports:
             self.end(port, is_kill=False)
-        self.start_all()
+        # Each one waits for a majority.
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(self.start, self.ports))
+        self.leader()
         self.replace("worker", is_kill=False)
 
     def restart(self, _: int) -> None:

@@ -139,7 +139,7 @@ def test_a_file_with_a_secret_stays_on_the_worker_until_a_person_says_so(ready, 
     ready.job("true", name="other")
     assert (path.read_text(), ready.names("job/0")) == (f"{KEY}\n", {"model.pt"})
     if permission == "deletion":
-        ready.run("sweep", "delete", "job")
+        ready.run("sweep", "delete", "job", "--force")
     else:
         ready.coordinator(output_keep_seconds=1)
         ready.until(lambda: "output_keep_seconds" in ready.trial("job/0")["not_kept"][0])
@@ -172,7 +172,7 @@ def test_the_workers_of_a_local_run_leave_such_a_file_until_its_sweep_is_deleted
     path = named_path(done.stdout + done.stderr)
     assert jobs.execute([BONFIRE, "run", "--", "true"]).returncode == 0
     assert path.read_text() == f"{KEY}\n"
-    assert jobs.execute([BONFIRE, "sweep", "delete", "job"]).returncode == 0
+    assert jobs.execute([BONFIRE, "sweep", "delete", "job", "--force"]).returncode == 0
     assert not path.exists()
 
 

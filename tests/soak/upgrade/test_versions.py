@@ -168,6 +168,20 @@ def test_an_old_command_line_reads_but_is_told_to_upgrade_when_it_submits(single
         assert "older version" not in refused.stderr
 
 
+def test_an_old_worker_stores_the_outputs_of_the_trial_that_it_finishes(single):
+    (single.folder / "train.sh").write_text(SCRIPT)
+    start_worker(single, "w", RELEASED)
+    sweep = submit(single, "a", command=["sh", "train.sh", str(single.folder)], files=["train.sh"])
+    wait_until((single.folder / "starts").exists, details=single.logs)
+    restart_upgraded(single)
+    (single.folder / "go").touch()
+
+    single.run("sweep", "watch", sweep)
+    trial = single.json("trial", "show", f"{sweep}/0")
+    assert (trial["state"], trial["attempts"], len(trial["checkpoints"])) == ("completed", 1, 1)
+    assert [artifact["name"] for artifact in trial["artifacts"]] == ["report.txt"], trial
+
+
 def test_a_new_worker_sends_what_an_old_one_has_left_on_its_disk(single):
     (single.folder / "train.sh").write_text(SCRIPT)
     start_worker(single, "w", RELEASED)
@@ -176,7 +190,9 @@ def test_a_new_worker_sends_what_an_old_one_has_left_on_its_disk(single):
     single.end("coordinator")
     (single.folder / "go").touch()
     wait_until((single.folder / "ended").exists)
-    single.end("w")
+    single.processes["w"].terminate()
+    wait_for_log(single, "w", "all results are on disk")
+    single.end("w", kill=True)
     assert (single.folder / "w/spool/unsent").exists()
 
     restart_upgraded(single)

@@ -98,7 +98,8 @@ async fn terms(
             .reservations
             .reserve(id, bytes, free, total, Instant::now()),
         blob_bytes_max: limits.blob_bytes_max,
-        keep_seconds: limits.output_keep_seconds,
+        // Workers of the previous release need a number to store the outputs of their last trials.
+        keep_seconds: limits.output_keep_seconds.or(Some(u64::MAX)),
     };
     Json(terms).into_response()
 }
