@@ -91,7 +91,8 @@ pub async fn delete(global: &Global, args: &DeleteSweep) -> Outcome {
 ///
 /// # Errors
 /// A step is still running, another sweep needs a step, or the MLflow server lacks results of one.
-/// Nothing is deleted then. A step with outputs on a worker stays, as do the steps before it.
+/// Nothing is deleted then. If only a worker has the outputs of a step, the later steps are already
+/// deleted when the error comes.
 pub async fn delete_pipeline(global: &Global, args: &DeleteSweep) -> Outcome {
     let selector = &args.sweep;
     let link = Link::open(global, IfMissing::Fail).await?;

@@ -1,4 +1,4 @@
-//! Refuses to delete anything that a deployment needs, and the only copy of results.
+//! Refuses to delete what a deployment needs, or results that exist nowhere else.
 //! `http/datasets.rs` has the first check for datasets and feature views.
 
 use bonfire_domain::SweepId;

@@ -56,7 +56,7 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 ///
 /// # Errors
 /// [`ClientError::Unreachable`] if no coordinator responds, or the error that the first coordinator
-/// returns.
+/// returns. A coordinator of another release is an error only if no other one can serve.
 pub async fn connect(addresses: &[String], token: &Token) -> Result<Fleet, ClientError> {
     let mut result = reconnect(addresses, token).await;
     if let Err(ClientError::Unreachable {

@@ -140,7 +140,7 @@ impl PendingCheckpoint {
         retry_if_full(&mut self.on_full_disk, || {
             collect().inspect_err(|_| drop(fs::remove_dir_all(dir)))
         })?;
-        // The agent makes outputs of a folder that it was not told about.
+        // After an error the folder stays unreported, and the agent turns its files into outputs.
         self.secrets.check(dir)?;
         self.report(None, Vec::new(), Content::Files { bytes });
         Ok(())

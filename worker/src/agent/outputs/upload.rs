@@ -19,7 +19,7 @@ use super::blocking;
 use super::list::OutputFile;
 use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
 
-/// Larger files are searched before their upload begins, and not for short secrets.
+/// Larger files are searched before their upload begins, and only for unusual secrets.
 const SECRET_SCAN_BYTES_MAX: u64 = 16 << 20;
 /// The maximum size of a chunk. Up to three chunks are in memory at a time.
 const CHUNK_BYTES_MAX: u64 = 64 << 20;

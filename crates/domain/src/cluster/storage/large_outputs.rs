@@ -1,5 +1,5 @@
 //! Tracks large files, and notes on files that were not kept. Large files are a program's outputs
-//! beyond the usual limit of 100 files and 100 MB. Only the best trial keeps them.
+//! beyond the usual limit of 100 MB. Only the best trial keeps them.
 //!
 //! Workers up to version 0.3.0 list their files in events. This module handles those events in old
 //! logs. `outputs.rs` handles the files of later workers.

@@ -80,7 +80,7 @@ fn has_literal_secret(texts: &[&str]) -> bool {
         || texts.iter().any(|text| super::has_token(text.as_bytes()))
 }
 
-/// Whether a text in the place of a secret is one, and does not only refer to one.
+/// Whether a text is a secret itself, and not a reference such as `$TOKEN`.
 pub fn is_literal(text: &str) -> bool {
     can_be_hidden(text) && !text.contains(|c| REFERENCE_CHARACTERS.contains(c))
 }

@@ -35,7 +35,7 @@ const SECRET_DIGITS_MIN: usize = 12;
 /// A shorter text of lower-case letters may be a word of any file, such as `postgres`.
 const UNUSUAL_LETTERS_MIN: usize = 20;
 const UNUSUAL_BYTES_MIN: usize = 8;
-/// A generated key has so many letters and digits in a row.
+/// A value with this many letters and digits in a row looks like a generated key.
 const KEY_RUN_MIN: usize = 16;
 
 /// The secret parts of a variable: all lines of its value if its name shows a secret, and any
