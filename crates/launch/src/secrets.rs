@@ -55,16 +55,51 @@ pub fn has_secret(text: &str, secrets: &[String]) -> bool {
     secrets.any(|secret| secret.len() >= SECRET_BYTES_MIN && text.contains(secret.as_str()))
 }
 
-/// The first file at or below `path` that has one of the secrets. Only unusual secrets count,
-/// because the bytes of large weights would match a short one by chance.
+/// Searches bytes that come in pieces. Only unusual secrets count, because the bytes of large
+/// weights would match a short one by chance.
+pub struct SecretSearch {
+    secrets: Vec<String>,
+    /// The end of the earlier pieces, in which a secret may have begun.
+    tail: Vec<u8>,
+}
+
+impl SecretSearch {
+    pub fn new(secrets: &[String]) -> SecretSearch {
+        let unusual = secrets.iter().filter(|secret| is_unusual(secret));
+        SecretSearch {
+            secrets: unusual.cloned().collect(),
+            tail: Vec::new(),
+        }
+    }
+
+    /// Whether a secret ends in this piece.
+    pub fn finds(&mut self, piece: &[u8]) -> bool {
+        let Some(longest) = self.secrets.iter().map(String::len).max() else {
+            return false;
+        };
+        self.tail.extend(&piece[..longest.min(piece.len())]);
+        let is_found = [&self.tail[..], piece].iter().any(|bytes| {
+            let mut secrets = self.secrets.iter();
+            secrets.any(|secret| memmem::find(bytes, secret.as_bytes()).is_some())
+        });
+
+        if let Some(start) = piece.len().checked_sub(longest) {
+            self.tail = piece[start..].to_vec();
+        }
+        self.tail.drain(..self.tail.len().saturating_sub(longest));
+        is_found
+    }
+}
+
+/// The first file at or below `path` in which a [`SecretSearch`] finds a secret.
 ///
 /// # Errors
 /// A file cannot be read.
 pub fn file_with_secret(path: &Path, secrets: &[String]) -> io::Result<Option<PathBuf>> {
-    let unusual = || secrets.iter().filter(|secret| is_unusual(secret));
-    let Some(longest) = unusual().map(String::len).max() else {
+    let mut search = SecretSearch::new(secrets);
+    if search.secrets.is_empty() {
         return Ok(None);
-    };
+    }
 
     if path.is_dir() {
         for entry in fs::read_dir(path)? {
@@ -78,11 +113,10 @@ pub fn file_with_secret(path: &Path, secrets: &[String]) -> io::Result<Option<Pa
     let mut file = File::open(path)?;
     let mut piece = Vec::new();
     while file.by_ref().take(PIECE_BYTES).read_to_end(&mut piece)? > 0 {
-        if unusual().any(|secret| memmem::find(&piece, secret.as_bytes()).is_some()) {
+        if search.finds(&piece) {
             return Ok(Some(path.to_owned()));
         }
-        // A secret may begin in this piece and end in the next one.
-        piece.drain(..piece.len().saturating_sub(longest));
+        piece.clear();
     }
     Ok(None)
 }
@@ -124,6 +158,16 @@ mod tests {
 
         fs::write(&file, "a word and hf_MARKE").unwrap();
         assert_eq!(file_with_secret(&file, &secrets).unwrap(), None);
+    }
+
+    #[test]
+    fn a_secret_is_found_in_pieces_of_any_size() {
+        for size in 1..30 {
+            let mut search = SecretSearch::new(&["hf_MARKED".to_owned()]);
+            let mut finds = |text: &[u8]| text.chunks(size).any(|piece| search.finds(piece));
+            assert!(!finds(b"hf_MARKE, and f_MARKED"), "{size}");
+            assert!(finds(b"some bytes hf_MARKED more"), "{size}");
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Decides which files may leave a user's folder. Everybody who may read a fleet can download what
 //! is sent to it, so each kind of upload asks this [`Filter`].
 
+mod archives;
 mod names;
 
 use std::ffi::OsString;
@@ -24,10 +25,6 @@ pub const DATA_MARKER: &[u8] = b"bonfire-data ";
 const SEARCHED_DATA_BYTES_MAX: u64 = 64 << 10;
 /// No program has larger files.
 const SEARCHED_BYTES_MAX: u64 = 512 << 20;
-const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
-/// The folders at the top of a backup, and the most files that it can have there.
-const BACKUP_FOLDERS: [&str; 4] = ["blobs", "log", "runs", "tracker"];
-const BACKUP_FILES_MAX: usize = 16;
 
 /// A key in the format PEM, also inside a text of JSON or of a program. Code that only names the
 /// first line does not match.
@@ -42,7 +39,7 @@ static LOGIN: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r#"(?-u)://[\w.%-]*:([[:graph:]&&[^/@"'\\]]+)@\w"#;
     Regex::new(pattern).expect("the pattern is valid")
 });
-/// Parts of the passwords in examples.
+/// Parts of the passwords in examples, which have only words, as in `YOUR_PASSWORD`.
 const PLACEHOLDERS: [&str; 7] = [
     "change", "example", "pass", "secret", "token", "xxx", "your",
 ];
@@ -53,6 +50,13 @@ pub enum Verdict {
     LeaveOut,
     /// The upload must not happen. The text follows the file's name, and says what to do.
     Refuse(String),
+}
+
+/// What a file gives away. The greater kind is never sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Credentials {
+    Other,
+    FleetToken,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -140,14 +144,16 @@ impl Filter {
         };
         let searched_bytes = if bytes <= bytes_max { bytes } else { 0 };
         let mut start = Vec::with_capacity(searched_bytes as usize);
-        let wanted = searched_bytes.max(ZSTD_MAGIC.len() as u64);
+        let wanted = searched_bytes.max(archives::MAGIC_BYTES);
         content.by_ref().take(wanted).read_to_end(&mut start)?;
-        let contains = |text: &str| memmem::find(&start, text.as_bytes()).is_some();
+        let searched = if bytes <= bytes_max { &start[..] } else { &[] };
+        let contains = |text: &str| memmem::find(searched, text.as_bytes()).is_some();
 
-        let holds_token = has_token(&start)
-            || self.tokens.iter().any(|token| contains(token))
-            || is_token_file(path, &start)
-            || (start.starts_with(&ZSTD_MAGIC) && is_backup(start.as_slice().chain(content)));
+        let packed = archives::search(&start, content, self.is_for_data, |path, content| {
+            self.find(path, content)
+        });
+        let found = self.find(path, searched).max(packed);
+        let holds_token = found == Some(Credentials::FleetToken);
         if holds_token && is_named {
             let text = "holds a token of a fleet, which all readers of this fleet could then use: do not name the file, and give a program its token with secrets";
             return Ok(Verdict::Refuse(text.to_owned()));
@@ -156,11 +162,7 @@ impl Filter {
             return Ok(Verdict::Send);
         }
 
-        let has_credentials = holds_token
-            || has_name_of_credentials(path)
-            || (contains("PRIVATE KEY") && PRIVATE_KEY.is_match(&start))
-            || self.webhook.as_deref().is_some_and(contains);
-        if has_credentials {
+        if found.is_some() || self.webhook.as_deref().is_some_and(contains) {
             return Ok(Verdict::LeaveOut);
         }
 
@@ -168,7 +170,7 @@ impl Filter {
         let variable = self.variables.iter().find(|(_, secret)| contains(secret));
         let (what, name) = match variable {
             Some((name, _)) => (format!("the value of {name}"), name.as_str()),
-            None if !self.is_for_data && has_login(&start) => {
+            None if !self.is_for_data && has_login(searched) => {
                 ("a password in an address".to_owned(), "PASSWORD")
             }
             None => return Ok(Verdict::Send),
@@ -178,13 +180,30 @@ impl Filter {
             how_to_pass(name)
         )))
     }
+
+    fn find(&self, path: &Path, content: &[u8]) -> Option<Credentials> {
+        let contains = |text: &str| memmem::find(content, text.as_bytes()).is_some();
+        if has_token(content)
+            || self.tokens.iter().any(|token| contains(token))
+            || is_token_file(path, content)
+        {
+            return Some(Credentials::FleetToken);
+        }
+        let has_key = contains("PRIVATE KEY") && PRIVATE_KEY.is_match(content);
+        (has_key || has_name_of_credentials(path)).then_some(Credentials::Other)
+    }
 }
 
-/// The name and the value in a line of a `.env` file, unless the value is only an example.
+/// The name and the value in a line of a `.env` file, unless the value is only an example. The
+/// crate `dotenvy` rejects values with blanks that Python's `dotenv` accepts.
 fn assignment(line: &str) -> Option<(String, String)> {
     let (name, value) = line.split_once('=')?;
     let name = name.split_whitespace().last()?;
-    let value = value.split_whitespace().next()?.trim_matches(['"', '\'']);
+    let value = value.trim();
+    let value = match value.chars().next()? {
+        quote @ ('"' | '\'') => value.split(quote).nth(1)?,
+        _ => value.split(" #").next()?.trim_end(),
+    };
     (!is_example(value)).then(|| (name.to_owned(), value.to_owned()))
 }
 
@@ -197,7 +216,9 @@ fn has_login(content: &[u8]) -> bool {
 
 fn is_example(secret: &str) -> bool {
     let lower = secret.to_ascii_lowercase();
-    !is_literal(secret) || PLACEHOLDERS.iter().any(|word| lower.contains(word))
+    let has_placeholder = PLACEHOLDERS.iter().any(|word| lower.contains(word));
+    let is_words = |c: char| c.is_ascii_alphabetic() || "_-. ".contains(c);
+    !is_literal(secret) || (has_placeholder && secret.chars().all(is_words))
 }
 
 /// Whether one of the `entries` of a spec's `files` is this very file, or is the place of
@@ -223,37 +244,6 @@ fn is_token_file(path: &Path, content: &[u8]) -> bool {
         |part: &[u8]| part.len() == token::DIGITS && part.iter().all(u8::is_ascii_hexdigit);
     name.split(['.', '-', '_']).any(|word| word == "token")
         && content.trim_ascii().split(|b| *b == b'.').all(is_digits)
-}
-
-/// Whether a compressed archive has a data directory at its top. Other archives are seldom read
-/// beyond their first entries.
-fn is_backup(compressed: impl Read) -> bool {
-    let Ok(decoder) = zstd::Decoder::new(compressed) else {
-        return false;
-    };
-    let mut archive = tar::Archive::new(decoder);
-    let mut files = 0;
-
-    for mut entry in archive
-        .entries()
-        .into_iter()
-        .flatten()
-        .map_while(Result::ok)
-    {
-        let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-        let path = path.trim_start_matches("./");
-        match path.split_once('/') {
-            Some((top, _)) if BACKUP_FOLDERS.contains(&top) => {}
-            Some(_) => return false,
-            None if path == "format" => {
-                let mut start = [0; DATA_MARKER.len()];
-                return entry.read_exact(&mut start).is_ok() && start == DATA_MARKER;
-            }
-            None if files == BACKUP_FILES_MAX => return false,
-            None => files += 1,
-        }
-    }
-    false
 }
 
 /// Whether a folder is a data directory of bonfire.
@@ -307,9 +297,51 @@ mod tests {
             let text = format!("url: postgresql://ann:{password}@db/shop");
             verdict(&Filter::default(), "db.yaml", text.as_bytes(), false)
         };
-        assert!(matches!(judge("k7Qw-91xz"), Verdict::Refuse(_)));
+        for real in ["k7Qw-91xz", "Passw0rd-91", "top-secret!"] {
+            assert!(matches!(judge(real), Verdict::Refuse(_)), "{real}");
+        }
         for example in ["postgres", "YOUR_PASSWORD", "${DB_PW_1}", "<api-key>", "%s"] {
             assert_eq!(judge(example), Verdict::Send, "{example}");
+        }
+    }
+
+    #[test]
+    fn a_value_in_an_env_file_may_have_blanks() {
+        for line in [
+            "export DB_PW=\"red fox 7\" # old",
+            "DB_PW = red fox 7 # old",
+            "DB_PW='red fox 7'",
+        ] {
+            let expected = ("DB_PW".to_owned(), "red fox 7".to_owned());
+            assert_eq!(assignment(line), Some(expected), "{line}");
+        }
+    }
+
+    #[test]
+    fn an_archive_is_judged_by_its_files() {
+        let filter = Filter::default();
+        let gzip = |bytes: &[u8]| {
+            let mut packed = Vec::new();
+            let mut encoder = flate2::read::GzEncoder::new(bytes, flate2::Compression::fast());
+            encoder.read_to_end(&mut packed).unwrap();
+            packed
+        };
+        let tgz = |files| gzip(&zstd::decode_all(archive(files).as_slice()).unwrap());
+
+        let project = tgz(&[("old/train.py", ""), ("old/.env", "")]);
+        assert_eq!(
+            verdict(&filter, "a.tgz", &project, false),
+            Verdict::LeaveOut
+        );
+        assert_eq!(verdict(&filter, "a.tgz", &project, true), Verdict::Send);
+        let rows = tgz(&[("key/secrets.py", ""), ("account.csv", "")]);
+        assert_eq!(verdict(&filter, "a.tgz", &rows, false), Verdict::Send);
+
+        let fleet = [("old/bonfire-data/format", "bonfire-data 9")];
+        let backup = archive(&[("blobs/a", ""), ("format", "bonfire-data 9")]);
+        for content in [tgz(&fleet), gzip(&backup)] {
+            let named = verdict(&filter, "a.gz", &content, true);
+            assert!(matches!(named, Verdict::Refuse(_)));
         }
     }
 

@@ -36,6 +36,15 @@ open("out/weights.pt", "w").write("weights")
 call = {"run_id": os.environ["MLFLOW_RUN_ID"], "params": [{"key": "login", "value": secrets}]}
 url = os.environ["MLFLOW_TRACKING_URI"] + "/api/2.0/mlflow/runs/log-batch"
 urllib.request.urlopen(urllib.request.Request(url, json.dumps(call).encode(), {"content-type": "application/json"}))
+api = os.environ["MLFLOW_TRACKING_URI"] + "/api/2.0/mlflow"
+run = json.load(urllib.request.urlopen(f"{api}/runs/get?run_id={call['run_id']}"))["run"]
+folder = run["info"]["artifact_uri"].removeprefix("mlflow-artifacts:").lstrip("/")
+large = bytes(33 << 20) if "DATABASE_URL" in os.environ else b"\\0"
+for name, content in [("clean", large), ("small", b"\\0" + secrets.encode()), ("large", large + secrets.encode())]:
+    try:
+        urllib.request.urlopen(urllib.request.Request(f"{api}-artifacts/artifacts/{folder}/{name}.pkl", content, method="PUT"))
+    except OSError:
+        print("refused", name)
 """
 TUNE = """
 import os, bonfire
@@ -185,6 +194,7 @@ def test_no_way_of_submitting_lets_a_secret_out(team):
         assert f"of length {len(SHELL['HF_TOKEN'])}" in (sweeps[name] / "log").read_text()
         assert (sweeps[name] / "artifacts/out/weights.pt").exists()
         assert "login" in (sweeps[name] / "2.json").read_text()
+        assert [path.name for path in (sweeps[name] / "artifacts").glob("*.pkl")] == ["clean.pkl"]
     for folder in [got / "photos", *(sweeps[name] / "files" for name in sweeps if name != "here")]:
         assert all((folder / name).exists() for name in HARMLESS), folder
         assert not (folder / "copy-of-monday").exists()

@@ -19,12 +19,14 @@ use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::WorkerId;
 use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::view::run_id;
+use bonfire_launch::secrets::SecretSearch;
 use bonfire_proto::forwarded_for;
 use bonfire_runtime::machine;
 use bytes::Bytes;
@@ -41,6 +43,7 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::files::FileStream;
+use self::redaction::SearchedUpload;
 use self::steps::StepNumbers;
 use super::link::{Upstream, coordinator_left, current_coordinator};
 
@@ -394,6 +397,9 @@ async fn respond(
 
         let is_artifact = parts.method == Method::PUT;
         let body = redaction::without_secrets(body.to_bytes(), is_artifact, &secrets);
+        if is_artifact && SecretSearch::new(&secrets).finds(&body) {
+            return secret_refusal();
+        }
         parts.headers.remove(header::TRANSFER_ENCODING);
         parts
             .headers
@@ -409,13 +415,28 @@ async fn respond(
         }
         response
     } else {
-        coordinator.blobs.forward(request, &path).await
+        let has_secret = Arc::new(AtomicBool::new(false));
+        let request = request.map(|body| SearchedUpload {
+            body,
+            search: SecretSearch::new(if job.is_some() { &[] } else { &secrets }),
+            has_secret: Arc::clone(&has_secret),
+        });
+        let response = coordinator.blobs.forward(request, &path).await;
+        if has_secret.load(Ordering::Relaxed) {
+            return secret_refusal();
+        }
+        response
     };
 
     match response {
         Ok(response) => response.map(|body| body.map_err(io::Error::other).boxed_unsync()),
         Err(_) => unavailable(),
     }
+}
+
+fn secret_refusal() -> Response<Body> {
+    let code = "INVALID_PARAMETER_VALUE";
+    error_response(StatusCode::BAD_REQUEST, code, redaction::HAS_SECRET)
 }
 
 /// Copies the metrics of a call to the trial's metrics file.

@@ -1,0 +1,82 @@
+//! Looks for credentials in tar archives, such as a fleet's backup or an old copy of a project.
+
+use std::io::Read;
+use std::path::Path;
+
+use super::{Credentials, DATA_MARKER, SEARCHED_DATA_BYTES_MAX};
+
+/// How much of a file's start shows its format.
+pub(super) const MAGIC_BYTES: u64 = 262;
+const TAR_MAGIC_OFFSET: usize = 257;
+/// How often an archive may have been compressed.
+const LAYERS_MAX: usize = 2;
+/// The folders at the top of a backup, and the most files that it can have there.
+const BACKUP_FOLDERS: [&str; 4] = ["blobs", "log", "runs", "tracker"];
+const BACKUP_FILES_MAX: usize = 16;
+/// Of an archive that is no backup, only so many unpacked bytes are read.
+const UNPACKED_BYTES_MAX: u64 = 256 << 20;
+
+/// The worst that `find` says of a file in the archive. `None` for other formats.
+///
+/// - `start`: at least the first [`MAGIC_BYTES`] of the file. `rest` follows them.
+/// - `is_data`: only a backup is looked for, since a dataset may have thousands of archives.
+pub(super) fn search(
+    start: &[u8],
+    rest: impl Read,
+    is_data: bool,
+    find: impl Fn(&Path, &[u8]) -> Option<Credentials>,
+) -> Option<Credentials> {
+    let mut archive = tar::Archive::new(unpack(Box::new(start.chain(rest)))?);
+    let mut found = None;
+    let mut may_be_backup = true;
+    let mut top_files = 0;
+
+    for mut entry in archive.entries().ok()?.map_while(Result::ok) {
+        let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+        let name = name.trim_start_matches("./");
+        may_be_backup &= match name.split_once('/') {
+            Some((top, _)) => BACKUP_FOLDERS.contains(&top),
+            None => {
+                top_files += 1;
+                top_files <= BACKUP_FILES_MAX
+            }
+        };
+        if !may_be_backup && (is_data || entry.raw_file_position() > UNPACKED_BYTES_MAX) {
+            break;
+        }
+        if !entry.header().entry_type().is_file() {
+            continue;
+        }
+
+        let mut content = Vec::new();
+        if entry.size() <= SEARCHED_DATA_BYTES_MAX && entry.read_to_end(&mut content).is_err() {
+            break;
+        }
+        let path = Path::new(name);
+        if path.ends_with("format") && content.starts_with(DATA_MARKER) {
+            return Some(Credentials::FleetToken);
+        }
+        if !is_data {
+            found = found.max(find(path, &content));
+        }
+    }
+    found
+}
+
+/// The bytes of the tar archive in a file that may be compressed with gzip or zstd.
+fn unpack<'a>(mut file: Box<dyn Read + 'a>) -> Option<Box<dyn Read + 'a>> {
+    for _ in 0..=LAYERS_MAX {
+        let mut start = Vec::new();
+        let mut limited = file.by_ref().take(MAGIC_BYTES);
+        limited.read_to_end(&mut start).ok()?;
+        let whole = std::io::Cursor::new(start.clone()).chain(file);
+
+        file = match start.as_slice() {
+            [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::new(whole).ok()?),
+            [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(whole)),
+            _ if start.get(TAR_MAGIC_OFFSET..) == Some(b"ustar") => return Some(Box::new(whole)),
+            _ => return None,
+        };
+    }
+    None
+}
