@@ -1,4 +1,4 @@
-"""Warnings before the first trial, about what cannot be made equal to a direct call."""
+"""Finds, before the first trial, what would differ from a direct call."""
 
 from __future__ import annotations
 
@@ -22,6 +22,10 @@ _WRITES = re.compile(r"""["'][wax][bt]?["']|\.write|save|dump\(|\.to_\w+\(""")
 _LISTS_FOLDERS = {"glob", "iglob", "rglob", "listdir", "scandir", "iterdir", "walk"}
 _ADDS = ("append", "extend", "add")
 _PROBES = {"exists", "isfile", "is_file"}
+_OF_MACHINE = re.compile(
+    r"PATH|PYTHONPATH|HOME|USER|HOSTNAME|PWD|TMPDIR|WORLD_SIZE|\w*(RANK|_HOME|_THREADS|_VISIBLE_DEVICES)"
+    r"|(BONFIRE|LD|LOCAL|MASTER|NCCL|SLURM|XDG)_\w+"
+)
 IGNORED_RETURN = (
     "the function yields, so its best yielded value counts, and what it returns does not count; "
     "to rank trials by the returned value, such as a mean of folds, replace each yield with bonfire.log(value=...)"
@@ -44,14 +48,13 @@ def is_secret(variable: str) -> bool:
     return bool(re.search("TOKEN|SECRET|PASSW|_KEY", variable.upper()))
 
 
-def missing_variables(code: str, passed: set[str]) -> Iterator[str]:
+def missing_variables(code: str, passed: set[str]) -> list[str]:
+    """The variables of this shell that the code reads, unless they describe a machine or a process."""
     read = re.findall(
         r"""(?:environ\.get\(|getenv\(|environ\[)["'](\w+)["'](?!\] *=[^=])""", code
     )
-    for name in sorted(set(read) & os.environ.keys() - passed - {"PATH", "HOME"}):
-        if not name.startswith("BONFIRE_"):
-            key = "secrets" if is_secret(name) else "env"
-            yield f'trials may not get the variable {name}; pass it with spec={{"{key}": ["{name}"]}}'
+    names = sorted(set(read) & os.environ.keys() - passed)
+    return [name for name in names if not _OF_MACHINE.fullmatch(name)]
 
 
 def filled_caches(changed: set[str]) -> Iterator[str]:

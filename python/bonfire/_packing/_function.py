@@ -17,6 +17,7 @@ from .._client._inputs import Inputs
 from .._client._space import Choices
 from .._runner import _payload
 from . import _pickling, _secrets, _stored
+from ._differences import is_secret
 from ._fingerprint import Fingerprint
 from ._layout import Layout
 from ._needs import ADVICE, PYTHON, CannotSend, Needs
@@ -75,6 +76,9 @@ def pack(
             'a trial has called bonfire.tune; put the call below if __name__ == "__main__":'
         )
     needs = Needs(function, choices, Layout(files))
+    needs.check()
+    read = [n for n in needs.missing_variables(content) if not is_secret(n)]
+    variables = _secrets.settings(read, content)
     needs.layout.add_empty_folders(needs.texts)
     own = folder / FOLDER
     _link_code(own)
@@ -83,7 +87,8 @@ def pack(
     is_local = local is not None and not (local[0] / "address").exists()
     is_same_python = is_local and not {"setup", "image", "env"} & content.keys()
     counting, settings = _count_returned(needs, metrics, content)
-    settings |= _secrets.settings(needs.secrets, content)
+    content = {**content, **variables}
+    settings |= variables | _secrets.settings(needs.secrets, content)
     plan |= needs.plan(is_same_python)
     plan |= {"metrics": metrics, "nested": nested or {}, **counting}
     # A container has its own files, also under the same paths.

@@ -28,7 +28,6 @@ from ._layout import Layout
 _START = "import json, sys; sys.path[:] = json.loads(sys.argv[1]); import bonfire._packing._import_again as i; i.answer()"
 _SILENT_SECONDS = 20
 _SECONDS_MAX = 600
-_LOST = "so trials do not get what was changed in"
 _ADVICE = "move that into a function"
 
 
@@ -47,14 +46,16 @@ def ask(
         command = [sys.executable, "-B", "-c", _START, json.dumps(path), str(folder)]
         ending = _run(command, at(root, layout.folder), tops)
         if not (folder / "answer").exists():
-            return [], {}, [f"a new import of {tops} {ending}, {_LOST} your modules"]
+            raise ImportError(
+                f"a new import of {tops} {ending}, and each trial would import it again; move its work into a function"
+            )
         failed, marks, spared = pickle.loads((folder / "answer").read_bytes())
     problems = [
         f"an import of {name} overwrites or deletes {file}, and trials import it again; {_ADVICE}"
         for name, file in spared.items()
     ]
     problems += [
-        f"the module {name} cannot be imported with the files that trials get ({error}), {_LOST} it"
+        f"the module {name} cannot be imported with the files that trials get ({error}); name what it reads in files="
         for name, error in failed.items()
     ]
     return [name for name in modules if name not in failed], marks, problems

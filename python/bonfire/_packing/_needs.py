@@ -307,6 +307,21 @@ class Needs:
         except Exception as error:  # noqa: BLE001, libraries raise all kinds
             raise _cannot_send(error) from None
 
+    def missing_variables(self, content: Mapping[str, Any]) -> list[str]:
+        passed = [*content.get("env", ()), *content.get("secrets", ())]
+        variables = {entry.split("=")[0] for entry in passed}
+        return _differences.missing_variables(self._text_of_code(), variables)
+
+    def check(self) -> None:
+        """Raises `CannotSend` if trials would silently compute something else than a direct call."""
+        differences = [
+            *self.state.lost,
+            *_differences.changed_libraries(self.modules.libraries, self.names),
+            *_differences.frozen_values(self.fingerprint.parts),
+        ]
+        if differences:
+            raise CannotSend("\n".join(differences))
+
     def problems(
         self, content: Mapping[str, Any], counting: Mapping[str, Any]
     ) -> Iterator[str]:
@@ -330,12 +345,9 @@ class Needs:
                 "like a direct call, trials run the old code until you reload it"
             )
         yield from _differences.filled_caches({p[0][1] for p, *_ in self.state.changes})
-        passed = [*content.get("env", ()), *content.get("secrets", ())]
-        variables = {entry.split("=")[0] for entry in passed}
+        for name in filter(_differences.is_secret, self.missing_variables(content)):
+            yield f'trials do not get the variable {name}; pass it with spec={{"secrets": ["{name}"]}}'
         code = self._text_of_code()
-        yield from _differences.missing_variables(code, variables)
-        yield from _differences.changed_libraries(self.modules.libraries, self.names)
-        yield from _differences.frozen_values(self.fingerprint.parts)
         yield from _differences.lost_changes(
             self.code, getattr(self._inner, "__globals__", {})
         )

@@ -54,6 +54,8 @@ class State:
     by_value: set[int] = field(default_factory=set)
     """The ids of functions and classes that are no longer in their file."""
     problems: list[str] = field(default_factory=list)
+    lost: list[str] = field(default_factory=list)
+    """Describes the changes that trials would not get."""
     opaque: set[str] = field(default_factory=set)
     """The names of variables whose changes do not reach the digest."""
 
@@ -82,9 +84,9 @@ def compare(modules: list[str], layout: Layout, arguments: list[str]) -> State:
             state.changes += [((*place, step),) for step in removable]
             return True
         if _UNSENDABLE in mark:
-            state.problems.append(
-                f"{name_of(place)} was changed, but {_UNSENDABLE}, so trials have what its module gives it; "
-                "set it inside the function"
+            state.lost.append(
+                f"{name_of(place)} was changed, but {_UNSENDABLE}, so trials would have what its module gives it; "
+                "undo the change here, and make it inside the function"
             )
             return False
         if not mark.startswith("same as"):

@@ -120,11 +120,18 @@ def test_deletes_remove_rows(server, nats):
     nats.send("people.a", {"payload": {"op": "t"}})
     send(("c", 8))
     assert update() == ["8"]
-    apply(server, "keyless", source)
-    send(("d", 8))
+    nats.add("keyless")
+    nats.send("keyless.a", {"payload": {"op": "c", "after": {"id": 1}}})
+    apply(server, "keyless", source.replace("people", "keyless"))
+    nats.send("keyless.a", {"payload": {"op": "d", "before": {"id": 1}}})
+    assert "it deletes a row, but the dataset has no key" in refused_update(server, "keyless")
+
+
+def refused_update(server, name):
     place = ["--coordinator", server.url.removeprefix("http://"), "--token", server.token]
-    done = subprocess.run([BONFIRE, "dataset", "update", "keyless", *place], capture_output=True, text=True, check=True)
-    assert "1 delete cannot be applied" in done.stderr
+    done = subprocess.run([BONFIRE, "dataset", "update", name, *place], capture_output=True, text=True, check=False)
+    assert done.returncode != 0
+    return done.stderr
 
 
 def test_tombstones_remove_rows(server, kafka):
@@ -134,8 +141,10 @@ def test_tombstones_remove_rows(server, kafka):
             kafka.send(topic, {"id": number}, key=key(number))
         apply(server, topic, f"source: {{ url: '{kafka.url}/{topic}' }}\nkey: [id]\n")
         kafka.send(topic, None, key=key(1))
-        server.run("dataset", "update", topic)
+    server.run("dataset", "update", "objects")
+    server.run("dataset", "update", "values")
     # The keys of the last topic are not the ids, so they do not say which row is meant.
+    assert "it deletes a row, but has no id" in refused_update(server, "others")
     assert [column(server, topic) for topic in keys] == [["2"], ["2"], ["1", "2"]]
 
 

@@ -112,17 +112,17 @@ def test_the_library_is_loaded_once_and_lets_go_of_damaged_gpus(lab):
     assert len(lab.complete("update")) == 2
 
 
-def test_shared_pages_count_once_and_another_gpu_is_warned_of(lab):
+def test_shared_pages_count_once_and_a_program_on_another_gpu_is_ended(lab):
     (lab.folder / "forks.py").write_text(FORKS)
     lab.start("m", 2, "--gpus=0")
     lab.submit("forks", f"echo $$ > $STAND_IN_FAULTS/GPU-0a.used; {sys.executable} $1.py $1.end")
-    warnings = str(wait_until(lambda: lab.sweep("forks").get("warnings")))
+    wait_until(lambda: lab.sweep("forks")["trials"])
+    ended = wait_until(lambda: re.search("the trial has.*", str(lab.json("trial", "show", "forks/0"))))
     stray = lab.fault("m", "GPU-1a.used").read_text()
-    assert f"has cuda:0, but its process {stray} uses cuda:1 of m" in warnings
-    points = wait_until(lambda: lab.json("trial", "metrics", "forks/0", "--key", "system.memory_bytes"))
+    assert f"has cuda:0, but its process {stray} uses cuda:1 of m" in ended[0]
+    assert not Path(f"/proc/{stray}/fd/0").exists()
+    points = lab.json("trial", "metrics", "forks/0", "--key", "system.memory_bytes")
     assert 200e6 < points[-1]["value"] < 300e6
-    (lab.folder / "forks.end").touch()
-    lab.complete("forks")
 
 
 def test_a_script_that_chooses_gpus_by_number_stays_on_those_of_its_trial(lab):

@@ -51,6 +51,12 @@ def warnings_of(function, tmp_path, files=(), **content):
     return "\n".join(told)
 
 
+def refusal_of(function, tmp_path):
+    with pytest.raises((TypeError, ImportError)) as error:
+        warnings_of(function, tmp_path)
+    return str(error.value)
+
+
 def test_a_stopped_function_cleans_up_and_its_files_are_kept(bonfire):
     files = []
 
@@ -98,8 +104,9 @@ def test_what_cannot_be_made_equal_is_named(bonfire, own, tmp_path):
     Path("table.csv").write_text("1")
     module = own("lazy", "import os\npool = None\ndef f(x): return pool, os.path.exists('overrides.json')")
     module.pool = (number for number in range(3))
-    told = warnings_of(module.f, tmp_path)
-    assert "lazy.pool was changed" in told and "do not get overrides.json" in told
+    assert "lazy.pool was changed" in refusal_of(module.f, tmp_path)
+    module.pool = None
+    assert "do not get overrides.json" in warnings_of(module.f, tmp_path)
     assert "overrides" not in warnings_of(module.f, tmp_path, ["overrides.json"])
     assert "the module reads cannot be imported" in warnings_of(
         own("reads", "f = open('table.csv').read\ndef g(): 1").g, tmp_path
@@ -120,14 +127,24 @@ def test_frozen_seeds_probed_files_and_options_are_named(bonfire, tmp_path, monk
     Path("main.py").write_text("from bonfire import log, seed\nDATA = bonfire.data\n")
     monkeypatch.setattr(sys.modules["__main__"], "__file__", os.path.abspath("main.py"), raising=False)
     seed, args = 17, argparse.Namespace(trials=4)
-    told = warnings_of(lambda i: (seed, os.path.exists(f"parts/{i}.csv")), tmp_path)
-    assert "write bonfire.seed inside" in told and "do not get parts;" in told and "DATA" not in told
+    told = refusal_of(lambda: seed, tmp_path)
+    assert "write bonfire.seed inside" in told and "DATA" not in told
+    assert "do not get parts;" in warnings_of(lambda i: os.path.exists(f"parts/{i}.csv"), tmp_path)
     assert "the variable args.trials" in identity(lambda: args, tmp_path)
     seen = []
     for value in "12":
         monkeypatch.setenv("DATASET", value)
         seen.append(identity(lambda: os.getenv("DATASET"), tmp_path, env=["DATASET"]))
     assert [part for part in seen[0] if seen[0][part] != seen[1][part]] == ["the environment variable DATASET"]
+
+
+def test_a_variable_that_the_function_reads_reaches_its_trials(bonfire, monkeypatch):
+    def objective(x):
+        return x * int(os.environ.get("SCALE", "1"))
+
+    for scale in (3, 4):
+        monkeypatch.setenv("SCALE", str(scale))
+        assert values(bonfire.tune(objective, {"x": [1]}, **GRID)) == [scale]
 
 
 def test_results_that_stay_in_the_trial_are_named(bonfire, tmp_path):
@@ -173,7 +190,7 @@ def test_changes_of_libraries_are_named(bonfire, tmp_path, monkeypatch):
     monkeypatch.setattr(random.Random, "gauss", of_script)
     with warnings.catch_warnings():
         warnings.simplefilter("error", UserWarning)
-        told = warnings_of(objective, tmp_path)
+        told = refusal_of(objective, tmp_path)
     assert "set random.gauss," in told and "set random.Random.gauss," in told and "warnings into errors" in told
 
 
@@ -243,10 +260,10 @@ def test_the_second_import_does_not_hang(bonfire, own, tmp_path, monkeypatch, ca
     again = importlib.import_module("bonfire._packing._import_again")
     monkeypatch.setattr(again, "_SILENT_SECONDS", 0)
     module = own("leaves", f"import os\nif os.getpid() != {os.getpid()}: os._exit(0)\nK = 1\ndef f(): 1")
-    assert "a new import of leaves ends with code 0" in warnings_of(module.f, tmp_path)
+    assert "a new import of leaves ends with code 0" in refusal_of(module.f, tmp_path)
     monkeypatch.setattr(again, "_SECONDS_MAX", 0.5)
     module = own("waits", f"import os, signal\nif os.getpid() != {os.getpid()}: signal.pause()\nK = 1\ndef f(): 1")
-    assert "takes longer than 0.5 s" in warnings_of(module.f, tmp_path)
+    assert "takes longer than 0.5 s" in refusal_of(module.f, tmp_path)
     assert "still importing waits" in capsys.readouterr().err
 
     # With in_process=True, there is none.

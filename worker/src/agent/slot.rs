@@ -92,6 +92,8 @@ pub enum SlotOrder {
     Limits(Limits),
     /// Ends the attempt by force, but lets the executor store what the attempt has written.
     Kill,
+    /// The same, and the attempt fails for this reason.
+    Fail(String),
     /// Kills the process of the attempt at once.
     Discard,
     /// Collects the stacks of the attempt's Python processes.
@@ -273,6 +275,7 @@ impl SlotState {
                 return;
             }
             SlotOrder::Kill => return self.end_overdue(),
+            SlotOrder::Fail(text) => return self.end_by_force(KillReason::Misconduct(text)),
             SlotOrder::Discard => return self.kill_overdue(),
             SlotOrder::Stacks(reply) => {
                 let stacks = self.stacks();

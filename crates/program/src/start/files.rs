@@ -88,7 +88,7 @@ impl ProgramLaunch<'_> {
 
         if trial.is_reporter() {
             let is_split = self.machine.members < trial.begin.order.members.len();
-            self.scripts.report(trial, self.program, is_split);
+            self.scripts.check_workdir(self.program, is_split)?;
         }
 
         let origin = self.restore(&mut link)?;

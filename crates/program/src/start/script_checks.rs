@@ -7,7 +7,6 @@ use std::path::Path;
 
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{Program, Workdir};
-use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::LocalBlob;
 
 /// Limits of the search: the number of files that are read, and the size of each.
@@ -16,20 +15,21 @@ const SOURCE_BYTES_MAX: u64 = 256 << 10;
 const SOURCE_EXTENSIONS: [&str; 6] = ["py", "sh", "yaml", "yml", "json", "toml"];
 
 /// Options and calls with which one process writes a file that all processes read.
-const SHARED_FILE_SIGNS: [&str; 6] = [
+const SHARED_FILE_SIGNS: [&str; 4] = [
     "load_best_model_at_end",
     "ckpt_path=\"best\"",
     "ckpt_path='best'",
     ".best_model_path",
-    "main_process_first(",
-    "zero_first(",
 ];
+/// Calls with which one process fills a cache. A process that misses the cache does the work again.
+const CACHE_SIGNS: [&str; 2] = ["main_process_first(", "zero_first("];
 /// A load within a few lines after a barrier also suggests that processes share a file.
 const BARRIER_CALLS: [&str; 2] = ["barrier(", "wait_for_everyone("];
 const LOAD_CALLS: [&str; 4] = ["load(", "load_state(", "load_file(", "from_pretrained("];
 /// The modes with which `open` writes.
 const WRITE_MODES: [&str; 6] = ["'w'", "\"w\"", "'wb'", "\"wb\"", "'a'", "\"a\""];
 const LINES_AFTER_BARRIER: usize = 5;
+const READS: &str = "processes seem to read what another one writes";
 
 /// What the command and the uploaded scripts show. All members of a trial find the same.
 #[derive(Default)]
@@ -37,6 +37,8 @@ pub struct ScriptFindings {
     /// Why processes seem to read what another one writes, such as
     /// `a load after a barrier in a.py`.
     shared_files: Option<String>,
+    /// The same, without caches.
+    shared_results: Option<String>,
     /// The script that hides the other workers from `accelerate launch`.
     hides_workers: Option<String>,
 }
@@ -63,20 +65,25 @@ impl ScriptFindings {
     }
 
     /// Must be called on the first member. `is_split`: whether the members are on several machines.
-    pub fn report(&self, trial: &Trial<'_>, program: &Program, is_split: bool) {
-        if let Some(sign) = &self.shared_files
-            && matches!(program.workdir, None | Some(Workdir::Shared))
-        {
-            let reads = format!("processes seem to read what another one writes ({sign})");
-            if is_split {
-                let text = format!(
-                    "{reads}, but those on other machines have another working directory: choose one machine with resources.labels, or write to a disk that all share"
-                );
-                trial.outbox.warn("split-workdir", &text);
-            } else if program.workdir.is_none() {
-                eprintln!("{reads}, so they share their working directory");
-            }
+    ///
+    /// # Errors
+    /// Processes on the other machines would miss a file, or read an old one.
+    pub fn check_workdir(&self, program: &Program, is_split: bool) -> Result<(), AttemptEnd> {
+        let (None, Some(sign)) = (&program.workdir, &self.shared_files) else {
+            return Ok(());
+        };
+        if !is_split {
+            eprintln!("{READS} ({sign}), so they share their working directory");
+            return Ok(());
         }
+        let Some(sign) = &self.shared_results else {
+            return Ok(());
+        };
+        let text = format!(
+            "{READS} ({sign}), but each machine has its own working directory: choose one machine with resources.labels. \
+             If the file is on a disk that all machines share, set workdir: shared"
+        );
+        Err(failed(Failure::Unusable, text))
     }
 
     /// # Errors
@@ -108,8 +115,15 @@ impl ScriptFindings {
 
     /// `is_started`: whether the text is the command, or a script that the command names.
     fn add(&mut self, name: &str, text: &str, is_started: bool) {
-        if self.shared_files.is_none() {
-            self.shared_files = reads_files_of_others(text).map(|sign| format!("{sign} in {name}"));
+        if self.shared_results.is_none() {
+            let describe = |sign: &str| format!("{} in {name}", sign.trim_matches(['.', '(']));
+            self.shared_results = reads_files_of_others(text).map(describe);
+
+            let lines = code_lines(text);
+            let mut caches = CACHE_SIGNS.into_iter();
+            let cache = caches.find(|sign| lines.iter().any(|line| line.contains(sign)));
+            let found = self.shared_results.clone().or(cache.map(describe));
+            self.shared_files = self.shared_files.take().or(found);
         }
         if is_started && self.hides_workers.is_none() && hides_workers(text) {
             self.hides_workers = Some(name.to_owned());
@@ -153,7 +167,6 @@ fn reads_files_of_others(text: &str) -> Option<&'static str> {
         let mut after = lines[at..].iter().take(1 + LINES_AFTER_BARRIER);
         contains_any(line, &BARRIER_CALLS) && after.any(loads)
     });
-    let sign = sign.map(|sign| sign.trim_matches(['.', '(']));
     sign.or(loads_after_barrier.then_some("a load after a barrier"))
 }
 
@@ -184,6 +197,28 @@ mod tests {
         ] {
             assert_eq!(reads_files_of_others(text).is_some(), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn several_machines_are_refused_for_results_but_not_for_caches() {
+        let check = |text, workdir, is_split| {
+            let mut findings = ScriptFindings::default();
+            findings.add("a.py", text, false);
+            let program = Program {
+                workdir,
+                ..Program::default()
+            };
+            assert!(findings.shares_workdir(&program));
+            findings.check_workdir(&program, is_split).is_ok()
+        };
+        assert!(!check("load_best_model_at_end=True", None, true));
+        assert!(check("load_best_model_at_end=True", None, false));
+        assert!(check(
+            "load_best_model_at_end=True",
+            Some(Workdir::Shared),
+            true
+        ));
+        assert!(check("with args.main_process_first():", None, true));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use bonfire_client::dataset::import::Unreadable;
-use bonfire_client::{Error, Progress, text};
+use bonfire_client::{Error, Progress};
 use serde_json::{Map, Value};
 
 use super::changes::{self, Change, Row};
@@ -26,8 +26,6 @@ pub struct Messages<'a> {
     left_out: Vec<Unreadable>,
     /// The keys of the rows that were deleted, and not added again.
     deleted: BTreeSet<Vec<String>>,
-    /// Deletes that do not say which row they mean.
-    unknown_deletes: u64,
     /// Whether the last message was a delete. Debezium sends a tombstone after each.
     follows_delete: bool,
     is_truncated: bool,
@@ -56,7 +54,6 @@ impl Messages<'_> {
             rows: 0,
             left_out: Vec::new(),
             deleted: BTreeSet::new(),
-            unknown_deletes: 0,
             follows_delete: false,
             is_truncated: false,
             has_row_keys: options.stream().is_some_and(|since| since.has_row_keys),
@@ -77,27 +74,48 @@ impl Messages<'_> {
         describe: impl FnOnce() -> String,
     ) -> Result<(), Error> {
         let has_key = !self.options.key.is_empty();
-        match changes::changes(message, self.remote.rows.as_deref(), has_key) {
-            Ok(changes) => (changes.into_iter()).try_for_each(|c| self.apply(c, message_key)),
-            Err(problem) if self.options.skip_unreadable && self.left_out.len() < LEFT_OUT_MAX => {
-                self.left_out.push(Unreadable {
-                    problem: format!("{}: {problem}", describe()),
-                    text: String::from_utf8_lossy(message).into_owned(),
-                });
-                Ok(())
+        let problem = match changes::changes(message, self.remote.rows.as_deref(), has_key) {
+            Ok(changes) if changes.iter().all(|it| self.can_apply(it, message_key)) => {
+                return (changes.into_iter()).try_for_each(|it| self.apply(it, message_key));
             }
-            Err(problem) => {
-                let text = format!("{}: {}: {problem}", self.remote.display_name(), describe());
-                Err(Error::invalid(text)
-                    .hint("leave out such messages with unreadable_max, such as 0.01"))
-            }
+            Ok(_) if has_key => format!("it deletes a row, but has no {}", self.options.key.join(", ")),
+            Ok(_) => "it deletes a row, but the dataset has no key; set one, such as key: [id], and update with --all".to_owned(),
+            Err(problem) => problem,
+        };
+
+        let problem = format!("{}: {problem}", describe());
+        if !self.options.skip_unreadable || self.left_out.len() == LEFT_OUT_MAX {
+            let text = format!("{}: {problem}", self.remote.display_name());
+            let hint = "leave out such messages with unreadable_max, such as 0.01";
+            return Err(Error::invalid(text).hint(hint));
         }
+        let text = String::from_utf8_lossy(message).into_owned();
+        self.left_out.push(Unreadable { problem, text });
+        Ok(())
+    }
+
+    /// A delete must say which row it means, unless there is no row yet.
+    fn can_apply(&self, change: &Change, message_key: Option<&[u8]>) -> bool {
+        let is_empty = self.rows == 0 && (self.options.since.is_none() || self.is_truncated);
+        let is_delete = match change {
+            Change::Delete(_) => true,
+            Change::Tombstone => !self.follows_delete,
+            _ => false,
+        };
+        !is_delete || is_empty || self.deleted_key(change, message_key).is_some()
+    }
+
+    fn deleted_key(&self, change: &Change, message_key: Option<&[u8]>) -> Option<Vec<String>> {
+        let own = match change {
+            Change::Delete(row) => changes::key_of(row, &self.options.key),
+            _ => None,
+        };
+        own.or_else(|| self.row_key(message_key?))
     }
 
     fn apply(&mut self, change: Change, message_key: Option<&[u8]>) -> Result<(), Error> {
         let key_of = |row: &Row| changes::key_of(row, &self.options.key);
-        let is_delete = matches!(change, Change::Delete(_));
-        let follows_delete = std::mem::replace(&mut self.follows_delete, is_delete);
+        self.follows_delete = matches!(change, Change::Delete(_));
         match change {
             Change::Add(row) => {
                 if let Some(key) = key_of(&row) {
@@ -107,19 +125,13 @@ impl Messages<'_> {
                 self.write(row)?;
             }
             Change::Replace(row) => self.deleted.extend(key_of(&row)),
-            Change::Delete(row) => match key_of(&row).or_else(|| self.row_key(message_key?)) {
-                Some(key) => drop(self.deleted.insert(key)),
-                None => self.unknown_deletes += 1,
-            },
-            Change::Tombstone => match message_key.and_then(|key| self.row_key(key)) {
-                Some(key) => drop(self.deleted.insert(key)),
-                None => self.unknown_deletes += u64::from(!follows_delete),
-            },
+            Change::Delete(_) | Change::Tombstone => {
+                self.deleted.extend(self.deleted_key(&change, message_key));
+            }
             Change::Truncate => {
                 self.file.flush().map_err(cannot_write_rows)?;
                 self.file = BufWriter::new(File::create(&self.path).map_err(cannot_write_rows)?);
                 self.rows = 0;
-                self.unknown_deletes = 0;
                 self.is_truncated = true;
                 self.deleted.clear();
             }
@@ -163,22 +175,6 @@ impl Messages<'_> {
     /// The file cannot be written.
     pub fn finish(mut self, made: String, next: Vec<u64>) -> Result<Fetched, Error> {
         self.file.flush().map_err(cannot_write_rows)?;
-        if self.unknown_deletes > 0 {
-            let reason = if self.options.key.is_empty() {
-                "the dataset has no key; set one, such as key: [id], and update it with --all"
-                    .to_owned()
-            } else {
-                format!(
-                    "the messages do not contain {}",
-                    self.options.key.join(", ")
-                )
-            };
-            self.options.reporter.note(&format!(
-                "{}: {} cannot be applied, so deleted rows stay: {reason}",
-                self.remote.display_name(),
-                text::count(self.unknown_deletes, "delete")
-            ));
-        }
 
         let position = StreamPosition {
             made,

@@ -10,7 +10,7 @@ use bonfire_runtime::protocol::ends::{LAST_LINES, NO_MEMORY};
 const QUOTE_BYTES_MAX: usize = 2_000;
 
 /// Why the agent killed a process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KillReason {
     TimeLimit,
     NoProgress,
@@ -22,10 +22,12 @@ pub enum KillReason {
     },
     /// The process sent an invalid message.
     InvalidMessage,
+    /// The program endangers other work, as this text explains.
+    Misconduct(String),
 }
 
 /// What is known about the end of a process.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Evidence<'a> {
     pub kill_reason: Option<KillReason>,
     /// `None` if the exit status is unknown.
@@ -66,6 +68,7 @@ pub fn decide_end(evidence: Evidence<'_>) -> AttemptEnd {
         Some(KillReason::InvalidMessage) => {
             return failed(Failure::Panicked, "it sent an invalid message");
         }
+        Some(KillReason::Misconduct(text)) => return failed(Failure::Unusable, text),
         None => {}
     }
 

@@ -72,8 +72,6 @@ pub(super) struct ActiveAttempt {
     pub(super) lent_cores: Option<usize>,
     /// The attempt's GPUs, such as `cuda:0`.
     pub(super) devices: Vec<String>,
-    /// Whether a warning was already given because the attempt uses a GPU outside `devices`.
-    pub(super) has_used_other_gpu: bool,
     /// The epoch of the attempt's last metric.
     pub(super) epoch: f64,
     /// In a multi-worker attempt: set once this member listens for the other members.
@@ -115,7 +113,6 @@ impl ActiveAttempt {
             cores: 0,
             lent_cores: None,
             devices: Vec::new(),
-            has_used_other_gpu: false,
             epoch: 0.0,
             listening: None,
             unreachable: None,

@@ -30,10 +30,7 @@ impl SlotSupervisors {
             }
             (SlotEvent::Usage(usage), Some(id)) => {
                 self.report_usage(slot, id, &usage);
-                return self
-                    .warn_of_other_gpu(slot, id, &usage.pids)
-                    .into_iter()
-                    .collect();
+                self.check_gpus(slot, id, &usage.pids);
             }
             (SlotEvent::Dormant, _) => {
                 let event = ExecutorEvent::Ready;

@@ -1,18 +1,15 @@
 //! Reports the resource usage of attempts (the metrics `system.*`), and collects their stack
 //! traces.
 
-use bonfire_domain::messages::order::WorkerEvent;
 use bonfire_domain::messages::stacks::ProcessStack;
-use bonfire_domain::model::metric::{LogLine, Point, SYSTEM_PREFIX};
+use bonfire_domain::model::metric::{Point, SYSTEM_PREFIX};
 use bonfire_domain::model::pace::Pace;
-use bonfire_domain::session::SessionInput;
 use bonfire_domain::spec::AttemptLimits;
 use bonfire_domain::{AttemptId, Slot};
 use bonfire_runtime::machine::clock;
 use bonfire_runtime::protocol::frames::ExecutorOrder;
 use tokio::sync::oneshot;
 
-use super::attempt::event_input;
 use super::{SlotSupervisors, send_order};
 use crate::agent::slot::{SlotOrder, Usage};
 use crate::gpus::Reading;
@@ -53,13 +50,8 @@ impl SlotSupervisors {
         }
     }
 
-    /// Warns once if one of the attempt's processes uses a GPU that is not allocated to its trial.
-    pub(super) fn warn_of_other_gpu(
-        &mut self,
-        slot: Slot,
-        id: AttemptId,
-        pids: &[u32],
-    ) -> Option<SessionInput> {
+    /// Ends the attempt if one of its processes uses a GPU that is not allocated to its trial.
+    pub(super) fn check_gpus(&mut self, slot: Slot, id: AttemptId, pids: &[u32]) {
         // The members of a trial on one machine see each other's GPUs.
         let mut own_gpus: Vec<String> = self
             .attempts()
@@ -68,10 +60,9 @@ impl SlotSupervisors {
             .collect();
         own_gpus.dedup();
 
-        let (pid, other) = self.health.monitor.process_on_other_gpu(pids, &own_gpus)?;
-        if std::mem::replace(&mut self.attempt(slot, id)?.has_used_other_gpu, true) {
-            return None;
-        }
+        let Some((pid, other)) = self.health.monitor.process_on_other_gpu(pids, &own_gpus) else {
+            return;
+        };
 
         let own_gpus = if own_gpus.is_empty() {
             "no GPU".to_owned()
@@ -84,14 +75,11 @@ impl SlotSupervisors {
             self.worker_name
         );
 
-        let line = LogLine {
-            time: clock::wall(),
-            text: format!("warning: {text}"),
-        };
-        self.reports.with(|reports| reports.add_log(id, line));
-
-        let topic = "other-gpu".to_owned();
-        Some(event_input(slot, WorkerEvent::Warned { id, topic, text }))
+        if let Some((orders, attempt)) = self.orders_and_attempt(slot, id)
+            && !attempt.has_released_slot
+        {
+            send_order(orders, slot, SlotOrder::Fail(text));
+        }
     }
 
     pub(super) fn report_pace(&mut self, slot: Slot, id: AttemptId, pace: Pace) {

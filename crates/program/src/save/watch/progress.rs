@@ -258,8 +258,8 @@ impl SaveTracker {
         // But a trial that continued from this checkpoint would never report a value that is still
         // to come.
         let may_use = self.is_hurried && !self.timeline.awaits_value(save.start);
-        let is_whole =
-            (save.is_settled && !self.is_validating(save)) || (save.was_whole && may_use);
+        let awaits_value = self.is_validating(save) || self.may_miss_value();
+        let is_whole = (save.is_settled && !awaits_value) || (save.was_whole && may_use);
         if may_be_cut && !is_whole {
             return None;
         }

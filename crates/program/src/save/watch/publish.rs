@@ -28,9 +28,6 @@ certain, call bonfire.save";
 /// The candidates on each side of a value take at most this part of the free space.
 const FREE_SPACE_DIVISOR: u64 = 8;
 
-const CUT_VALIDATION: &str = "a program was ended after a checkpoint and before its next value. If it was validating that checkpoint, \
-the trial continues without that value. To avoid that, save after the validation";
-
 /// The path of a checkpoint's copy in a separate folder. Dropping the value deletes the folder.
 pub(super) struct TemporaryCheckpointCopy(PathBuf);
 
@@ -228,11 +225,7 @@ impl WatcherThread {
         let may_count = exit == ProgramExitKind::Clean
             || (exit == ProgramExitKind::AfterSignal && self.progress.knows_size());
         let lacks_part = self.others.misses_member() && !self.progress.is_signalled();
-        let may_miss_value = self.progress.may_miss_value();
         if let Some(complete) = self.progress.finish(may_count && !lacks_part) {
-            if may_miss_value {
-                self.outbox.warn("checkpoint-validation", CUT_VALIDATION);
-            }
             self.take_snapshot(complete);
         }
 
