@@ -42,7 +42,8 @@ folder = run["info"]["artifact_uri"].removeprefix("mlflow-artifacts:").lstrip("/
 large = bytes(33 << 20) if "DATABASE_URL" in os.environ else b"\\0"
 for name, content in [("clean", large), ("small", b"\\0" + secrets.encode()), ("large", large + secrets.encode())]:
     try:
-        urllib.request.urlopen(urllib.request.Request(f"{api}-artifacts/artifacts/{folder}/{name}.pkl", content, method="PUT"))
+        url = f"{api}-artifacts/artifacts/{folder}/{name}.pkl"
+        urllib.request.urlopen(urllib.request.Request(url, content, method="PUT"))
     except OSError:
         print("refused", name)
 """
