@@ -7,7 +7,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::model::secrets::{Secrets, hide_marked, is_unusual, secret_values};
-use bonfire_domain::spec::Program;
+use bonfire_domain::spec::{Here, Program};
+use bonfire_store::credentials::dotenv_variables;
 use memchr::memmem;
 
 use crate::variables::{Variables, worker_variables};
@@ -38,7 +39,8 @@ pub fn own_secrets() -> Secrets {
 }
 
 /// All texts that a program must not show: its `secrets`, and the secrets that bonfire recognises
-/// among its other variables. Longer ones come first, because they may contain others.
+/// among its other variables and in the `.env` of its user's folder. Longer ones come first,
+/// because they may contain others.
 pub fn secrets_of_program(program: &Program) -> Vec<String> {
     let worker = worker_variables();
     let mut secrets = secret_lines(&program.secrets, &worker);
@@ -46,8 +48,15 @@ pub fn secrets_of_program(program: &Program) -> Vec<String> {
     if let Ok(variables) = Variables::new(program, &worker, 1) {
         secrets.extend(secret_values(&variables.0));
     }
+    secrets.extend(dotenv_secrets(program));
     secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     secrets
+}
+
+/// The secrets in the `.env` of the folder in which a program runs in place.
+pub fn dotenv_secrets(program: &Program) -> Vec<String> {
+    let of_folder = |here: &Here| secret_values(&dotenv_variables(Path::new(&here.folder)));
+    program.here.as_ref().map(of_folder).unwrap_or_default()
 }
 
 pub fn has_secret(text: &str, secrets: &[String]) -> bool {

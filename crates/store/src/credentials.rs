@@ -4,6 +4,7 @@
 mod archives;
 mod names;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -23,6 +24,8 @@ pub const DATA_MARKER: &[u8] = b"bonfire-data ";
 /// Among data, only smaller files are searched. A shard of a corpus may well quote a key, and must
 /// not be dropped for that.
 const SEARCHED_DATA_BYTES_MAX: u64 = 64 << 10;
+/// Among data, a larger archive is a shard, and only searched for a backup.
+const SEARCHED_ARCHIVE_BYTES_MAX: u64 = 4 << 20;
 /// No program has larger files.
 const SEARCHED_BYTES_MAX: u64 = 512 << 20;
 
@@ -37,6 +40,11 @@ static PRIVATE_KEY: LazyLock<Regex> = LazyLock::new(|| {
 /// The password in an address.
 static LOGIN: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r#"(?-u)://[\w.%-]*:([[:graph:]&&[^/@"'\\]]+)@\w"#;
+    Regex::new(pattern).expect("the pattern is valid")
+});
+/// A variable of the environment with a value of the form of a key, as in `export API_KEY=...`.
+static ASSIGNED_KEY: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = r#"(?m-u)\b([A-Z][A-Z0-9_]*(?:KEY|TOKEN|SECRET|PASSWORD))["'\]]* ?[=:] ?["']?([\w-]{24,})(?:["'\s]|$)"#;
     Regex::new(pattern).expect("the pattern is valid")
 });
 /// Parts of the passwords in examples, which have only words, as in `YOUR_PASSWORD`.
@@ -59,6 +67,15 @@ enum Credentials {
     FleetToken,
 }
 
+/// What the files are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+enum Upload {
+    #[default]
+    Program,
+    Data,
+    Outputs,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Filter {
     /// The secrets in the user's shell, each after the name of its variable.
@@ -67,7 +84,7 @@ pub struct Filter {
     tokens: Vec<String>,
     /// The URL of the sweep's webhook.
     webhook: Option<String>,
-    is_for_data: bool,
+    upload: Upload,
 }
 
 impl Filter {
@@ -76,16 +93,27 @@ impl Filter {
     pub fn of_shell() -> Filter {
         let text = |text: OsString| text.to_string_lossy().into_owned();
         let own = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
-        let file = std::fs::read_to_string(".env").unwrap_or_default();
 
         let mut filter = Filter::default();
-        for (name, value) in own.chain(file.lines().filter_map(assignment)) {
+        for (name, value) in own.chain(dotenv_variables(Path::new("."))) {
             let secrets = secrets_in(&name, &value).into_iter();
             let unusual = secrets.filter(|secret| is_unusual(secret));
             let named = unusual.map(|secret| (name.to_string(), secret.to_owned()));
             filter.variables.extend(named);
         }
         filter
+    }
+
+    /// For the outputs of a program that has these secrets.
+    pub fn of_outputs(secrets: &[String]) -> Filter {
+        let unusual = secrets.iter().filter(|secret| is_unusual(secret));
+        Filter {
+            variables: unusual
+                .map(|secret| ("a secret".to_owned(), secret.clone()))
+                .collect(),
+            upload: Upload::Outputs,
+            ..Filter::default()
+        }
     }
 
     /// Treats a text like a token of the fleet.
@@ -104,10 +132,10 @@ impl Filter {
         self
     }
 
-    /// For datasets, checkpoints and outputs, whose large files are not searched.
+    /// For datasets and checkpoints, whose large files are not searched.
     #[must_use]
     pub fn for_data(mut self) -> Filter {
-        self.is_for_data = true;
+        self.upload = Upload::Data;
         self
     }
 
@@ -117,7 +145,7 @@ impl Filter {
     /// The file cannot be read.
     pub fn judge_file(&self, path: &Path, bytes: u64, is_named: bool) -> io::Result<Verdict> {
         // A dataset may have millions of these, and an import does not open the unchanged ones.
-        if self.is_for_data && names::is_media(path) {
+        if self.upload != Upload::Program && names::is_media(path) {
             return Ok(Verdict::Send);
         }
         if !is_named && path.is_symlink() && has_name_of_credentials(&path.canonicalize()?) {
@@ -137,20 +165,26 @@ impl Filter {
         bytes: u64,
         is_named: bool,
     ) -> io::Result<Verdict> {
-        let bytes_max = if self.is_for_data {
-            SEARCHED_DATA_BYTES_MAX
-        } else {
-            SEARCHED_BYTES_MAX
+        let bytes_max = match self.upload {
+            Upload::Program => SEARCHED_BYTES_MAX,
+            Upload::Data | Upload::Outputs => SEARCHED_DATA_BYTES_MAX,
         };
         let searched_bytes = if bytes <= bytes_max { bytes } else { 0 };
         let mut start = Vec::with_capacity(searched_bytes as usize);
         let wanted = searched_bytes.max(archives::MAGIC_BYTES);
         content.by_ref().take(wanted).read_to_end(&mut start)?;
+
+        let is_small = bytes <= bytes_max.max(SEARCHED_ARCHIVE_BYTES_MAX);
+        if is_small && archives::is_zip(&start) {
+            content.read_to_end(&mut start)?;
+        }
         let searched = if bytes <= bytes_max { &start[..] } else { &[] };
         let contains = |text: &str| memmem::find(searched, text.as_bytes()).is_some();
 
-        let packed = archives::search(&start, content, self.is_for_data, |path, content| {
-            self.find(path, content)
+        let is_shard = self.upload == Upload::Data && !is_small;
+        let packed = archives::search(&start, content, is_shard, |path, content| {
+            let has_value = || self.variable_in(content).map(|_| Credentials::Other);
+            self.find(path, content).or_else(has_value)
         });
         let found = self.find(path, searched).max(packed);
         let holds_token = found == Some(Credentials::FleetToken);
@@ -167,10 +201,13 @@ impl Filter {
         }
 
         // Such a file may be code or settings, without which the program would do something else.
-        let variable = self.variables.iter().find(|(_, secret)| contains(secret));
-        let (what, name) = match variable {
-            Some((name, _)) => (format!("the value of {name}"), name.as_str()),
-            None if !self.is_for_data && has_login(searched) => {
+        let written = || {
+            let is_program = self.upload == Upload::Program;
+            is_program.then(|| assigned_key(searched)).flatten()
+        };
+        let (what, name) = match self.variable_in(searched).or_else(written) {
+            Some(name) => (format!("the value of {name}"), name),
+            None if self.upload != Upload::Data && has_login(searched) => {
                 ("a password in an address".to_owned(), "PASSWORD")
             }
             None => return Ok(Verdict::Send),
@@ -179,6 +216,14 @@ impl Filter {
             "has {what}, which all readers of the fleet could download: remove the value, {}",
             how_to_pass(name)
         )))
+    }
+
+    /// The name of a secret variable whose value is in the content.
+    fn variable_in(&self, content: &[u8]) -> Option<&str> {
+        let mut variables = self.variables.iter();
+        let found =
+            variables.find(|(_, secret)| memmem::find(content, secret.as_bytes()).is_some());
+        found.map(|(name, _)| name.as_str())
     }
 
     fn find(&self, path: &Path, content: &[u8]) -> Option<Credentials> {
@@ -194,6 +239,12 @@ impl Filter {
     }
 }
 
+/// The variables in the `.env` of a folder.
+pub fn dotenv_variables(folder: &Path) -> BTreeMap<String, String> {
+    let file = std::fs::read_to_string(folder.join(".env")).unwrap_or_default();
+    file.lines().filter_map(assignment).collect()
+}
+
 /// The name and the value in a line of a `.env` file, unless the value is only an example. The
 /// crate `dotenvy` rejects values with blanks that Python's `dotenv` accepts.
 fn assignment(line: &str) -> Option<(String, String)> {
@@ -205,6 +256,20 @@ fn assignment(line: &str) -> Option<(String, String)> {
         _ => value.split(" #").next()?.trim_end(),
     };
     (!is_example(value)).then(|| (name.to_owned(), value.to_owned()))
+}
+
+/// The name of a variable to which a script or a file of settings gives a key.
+fn assigned_key(content: &[u8]) -> Option<&str> {
+    ASSIGNED_KEY.captures_iter(content).find_map(|found| {
+        let (_, [name, value]) = found.extract();
+        let name = str::from_utf8(name).ok()?;
+        let value = str::from_utf8(value).ok()?;
+        // A name in code has few digits.
+        let is_random = value.bytes().filter(u8::is_ascii_digit).count() >= 2
+            && value.bytes().any(|byte| byte.is_ascii_lowercase())
+            && value.split(['_', '-']).any(|part| part.len() >= 20);
+        (is_random && !secrets_in(name, value).is_empty()).then_some(name)
+    })
 }
 
 fn has_login(content: &[u8]) -> bool {
@@ -303,6 +368,57 @@ mod tests {
         for example in ["postgres", "YOUR_PASSWORD", "${DB_PW_1}", "<api-key>", "%s"] {
             assert_eq!(judge(example), Verdict::Send, "{example}");
         }
+    }
+
+    #[test]
+    fn a_key_that_a_script_assigns_is_refused() {
+        let judge = |text: &str| verdict(&Filter::default(), "train.sh", text.as_bytes(), false);
+        for real in [
+            "export WANDB_API_KEY=0123456789abcdef0123456789abcdef\n",
+            "variables:\n  HF_TOKEN: hf_AbC1dEfGh7IjKlMnOpQrStUv",
+            "os.environ['HF_TOKEN'] = 'hf_AbC1dEfGh7IjKlMnOpQrStUv'",
+        ] {
+            assert!(matches!(judge(real), Verdict::Refuse(_)), "{real}");
+        }
+        for other in [
+            "export HF_TOKEN=hf_xxxxxxxxxxxxxxxxxxxxxxxxxxxxxx",
+            "export HF_TOKEN=$(cat file)",
+            "API_KEY = read_the_key_of_version_12_from_disk()",
+            "CACHE_KEY = 'features_of_resnet_50_version_2'",
+        ] {
+            assert_eq!(judge(other), Verdict::Send, "{other}");
+        }
+    }
+
+    #[test]
+    fn small_archives_among_data_and_all_among_outputs_are_searched() {
+        let zipped = |name: &str, text: &str| {
+            let mut zip = zip::ZipWriter::new(io::Cursor::new(Vec::new()));
+            zip.start_file(name, zip::write::SimpleFileOptions::default())
+                .unwrap();
+            io::Write::write_all(&mut zip, text.as_bytes()).unwrap();
+            zip.finish().unwrap().into_inner()
+        };
+        let outputs = Filter::of_outputs(&["hf_MARKED71".to_owned()]);
+        for (filter, name, text) in [
+            (&Filter::default(), "old/format", "bonfire-data 10"),
+            (&Filter::default().for_data(), "src/.env", ""),
+            (&outputs, "model/config.txt", "token=hf_MARKED71"),
+        ] {
+            for content in [archive(&[(name, text)]), zipped(name, text)] {
+                assert_eq!(
+                    verdict(filter, "a", &content, false),
+                    Verdict::LeaveOut,
+                    "{name}"
+                );
+            }
+            assert_eq!(
+                verdict(filter, "a", &zipped("a.txt", "a"), false),
+                Verdict::Send
+            );
+        }
+        let resolved = b"uri: postgres://ann:k7Qw-91xz@db/shop";
+        assert_ne!(verdict(&outputs, "a.yaml", resolved, false), Verdict::Send);
     }
 
     #[test]

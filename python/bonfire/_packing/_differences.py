@@ -44,15 +44,18 @@ def returns_value(code: CodeType | None) -> bool:
     return False
 
 
+_READ = r"(?:environ\.get\(|getenv\(|environ\[)"
+
+
 def is_secret(variable: str) -> bool:
     return bool(re.search("TOKEN|SECRET|PASSW|_KEY", variable.upper()))
 
 
 def missing_variables(code: str, passed: set[str]) -> list[str]:
     """The variables of this shell that the code reads, unless they describe a machine or a process."""
-    read = re.findall(
-        r"""(?:environ\.get\(|getenv\(|environ\[)["'](\w+)["'](?!\] *=[^=])""", code
-    )
+    read = re.findall(rf"""{_READ}["'](\w+)["'](?!\] *=[^=])""", code)
+    if re.search(rf"{_READ}\w", code):  # the name is in a Python variable
+        read += re.findall(r"""["']([A-Z][A-Z0-9_]+)["'](?!\] *=[^=])""", code)
     names = sorted(set(read) & os.environ.keys() - passed)
     return [name for name in names if not _OF_MACHINE.fullmatch(name)]
 

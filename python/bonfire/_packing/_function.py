@@ -17,7 +17,6 @@ from .._client._inputs import Inputs
 from .._client._space import Choices
 from .._runner import _payload
 from . import _pickling, _secrets, _stored
-from ._differences import is_secret
 from ._fingerprint import Fingerprint
 from ._layout import Layout
 from ._needs import ADVICE, PYTHON, CannotSend, Needs
@@ -77,8 +76,7 @@ def pack(
         )
     needs = Needs(function, choices, Layout(files))
     needs.check()
-    read = [n for n in needs.missing_variables(content) if not is_secret(n)]
-    variables = _secrets.settings(read, content)
+    variables = _secrets.settings(needs.missing_variables(content), content)
     needs.layout.add_empty_folders(needs.texts)
     own = folder / FOLDER
     _link_code(own)

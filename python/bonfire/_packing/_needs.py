@@ -345,8 +345,6 @@ class Needs:
                 "like a direct call, trials run the old code until you reload it"
             )
         yield from _differences.filled_caches({p[0][1] for p, *_ in self.state.changes})
-        for name in filter(_differences.is_secret, self.missing_variables(content)):
-            yield f'trials do not get the variable {name}; pass it with spec={{"secrets": ["{name}"]}}'
         code = self._text_of_code()
         yield from _differences.lost_changes(
             self.code, getattr(self._inner, "__globals__", {})

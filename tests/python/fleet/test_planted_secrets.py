@@ -17,7 +17,8 @@ MARK = "MARKED"
 SHELL = {"HF_TOKEN": f"hf_{MARK}1", "DATABASE_URL": f"postgres://ann:{MARK}-2@db/shop"}
 PRIVATE_KEY = f"-----BEGIN PRIVATE KEY-----\n{MARK}abcd\n-----END PRIVATE KEY-----\n"
 CREDENTIALS = {
-    **dict.fromkeys([".env", ".env.local", "prod.env", ".envrc", ".streamlit/secrets.toml", ".aws/config"], MARK),
+    ".env": f"DB_PASSWORD={MARK}-4",
+    **dict.fromkeys([".env.local", "prod.env", ".envrc", ".streamlit/secrets.toml", ".aws/config"], MARK),
     "cluster.pem": PRIVATE_KEY,
     "shop-4711.json": json.dumps({"private_key": PRIVATE_KEY}),
 }
@@ -29,6 +30,8 @@ IGNORED = dict.fromkeys(["a.notes", "b.notes", "c.notes", "d [1].notes"], MARK)
 TRAIN = """
 import json, os, urllib.request
 secrets = " ".join(os.environ.get(name, "none") for name in ["HF_TOKEN", "DATABASE_URL", "WANDB_API_KEY"])
+if os.path.exists(".env"):
+    secrets += " " + open(".env").read().split("=")[1]
 print("settings:", secrets, "of length", len(os.environ.get("HF_TOKEN", "")))
 os.makedirs("out", exist_ok=True)
 open("out/settings.txt", "w").write(secrets)

@@ -1,6 +1,7 @@
-//! Looks for credentials in tar archives, such as a fleet's backup or an old copy of a project.
+//! Looks for credentials in tar and zip archives, such as a fleet's backup or an old copy of a
+//! project.
 
-use std::io::Read;
+use std::io::{Cursor, Read};
 use std::path::Path;
 
 use super::{Credentials, DATA_MARKER, SEARCHED_DATA_BYTES_MAX};
@@ -18,14 +19,26 @@ const UNPACKED_BYTES_MAX: u64 = 256 << 20;
 
 /// The worst that `find` says of a file in the archive. `None` for other formats.
 ///
-/// - `start`: at least the first [`MAGIC_BYTES`] of the file. `rest` follows them.
-/// - `is_data`: only a backup is looked for, since a dataset may have thousands of archives.
+/// - `start`: at least the first [`MAGIC_BYTES`] of the file. `rest` follows them. A zip file is
+///   only searched if `start` has all of it.
+/// - `is_shard`: only a backup is looked for, since a dataset may have thousands of archives.
 pub(super) fn search(
     start: &[u8],
     rest: impl Read,
-    is_data: bool,
+    is_shard: bool,
     find: impl Fn(&Path, &[u8]) -> Option<Credentials>,
 ) -> Option<Credentials> {
+    let judge = |name: &str, content: &[u8]| {
+        let path = Path::new(name);
+        if path.ends_with("format") && content.starts_with(DATA_MARKER) {
+            return Some(Credentials::FleetToken);
+        }
+        if is_shard { None } else { find(path, content) }
+    };
+    if is_zip(start) {
+        return search_zip(start, judge);
+    }
+
     let mut archive = tar::Archive::new(unpack(Box::new(start.chain(rest)))?);
     let mut found = None;
     let mut may_be_backup = true;
@@ -41,7 +54,7 @@ pub(super) fn search(
                 top_files <= BACKUP_FILES_MAX
             }
         };
-        if !may_be_backup && (is_data || entry.raw_file_position() > UNPACKED_BYTES_MAX) {
+        if !may_be_backup && (is_shard || entry.raw_file_position() > UNPACKED_BYTES_MAX) {
             break;
         }
         if !entry.header().entry_type().is_file() {
@@ -52,13 +65,35 @@ pub(super) fn search(
         if entry.size() <= SEARCHED_DATA_BYTES_MAX && entry.read_to_end(&mut content).is_err() {
             break;
         }
-        let path = Path::new(name);
-        if path.ends_with("format") && content.starts_with(DATA_MARKER) {
-            return Some(Credentials::FleetToken);
+        found = found.max(judge(name, &content));
+        if found == Some(Credentials::FleetToken) {
+            break;
         }
-        if !is_data {
-            found = found.max(find(path, &content));
+    }
+    found
+}
+
+pub(super) fn is_zip(start: &[u8]) -> bool {
+    start.starts_with(b"PK\x03\x04")
+}
+
+fn search_zip(
+    file: &[u8],
+    judge: impl Fn(&str, &[u8]) -> Option<Credentials>,
+) -> Option<Credentials> {
+    let mut archive = zip::ZipArchive::new(Cursor::new(file)).ok()?;
+    let mut found = None;
+    let mut unpacked_bytes = 0;
+    for index in 0..archive.len() {
+        let Ok(mut entry) = archive.by_index(index) else {
+            continue;
+        };
+        let mut content = Vec::new();
+        if entry.size() <= SEARCHED_DATA_BYTES_MAX && unpacked_bytes <= UNPACKED_BYTES_MAX {
+            let mut limited = entry.by_ref().take(SEARCHED_DATA_BYTES_MAX);
+            unpacked_bytes += limited.read_to_end(&mut content).unwrap_or(0) as u64;
         }
+        found = found.max(judge(&String::from_utf8_lossy(entry.name_raw()), &content));
     }
     found
 }
@@ -69,7 +104,7 @@ fn unpack<'a>(mut file: Box<dyn Read + 'a>) -> Option<Box<dyn Read + 'a>> {
         let mut start = Vec::new();
         let mut limited = file.by_ref().take(MAGIC_BYTES);
         limited.read_to_end(&mut start).ok()?;
-        let whole = std::io::Cursor::new(start.clone()).chain(file);
+        let whole = Cursor::new(start.clone()).chain(file);
 
         file = match start.as_slice() {
             [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::new(whole).ok()?),

@@ -83,6 +83,9 @@ impl Loader {
         }
         record.is_in_place = program.here.is_some();
         record.submitted_secrets = submitted_secrets(program);
+        record
+            .submitted_secrets
+            .extend(bonfire_launch::secrets::dotenv_secrets(program));
         record.submitted_secrets.retain(|secret| is_unusual(secret));
         let folder = AttemptFolders::new(&path, record);
         LockedTrialFolder { folder, lock }.prepare().await

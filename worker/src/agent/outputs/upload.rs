@@ -184,10 +184,8 @@ impl OutputUploader {
         mut sink: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<BlobRef, String> {
         let unreadable = |error: io::Error| format!("cannot be read: {error}");
-        let verdict = Filter::default()
-            .for_data()
-            .judge_file(&file.path, file.bytes, false);
         let secrets = self.secrets.as_deref().unwrap_or_default();
+        let verdict = Filter::of_outputs(secrets).judge_file(&file.path, file.bytes, false);
         if verdict.map_err(unreadable)? != Verdict::Send
             || (file.bytes > SECRET_SCAN_BYTES_MAX
                 && file_with_secret(&file.path, secrets)
