@@ -16,8 +16,8 @@ use crate::model::unschedulable::{Busy, Unschedulable};
 use crate::numerics;
 use crate::placement::capacity::{FreePlace, lack_of_device, members_in_memory, unit_sets};
 use crate::placement::{
-    Load, QUEUE_PER_SLOT, check_worker_fit, gpu, has_several_gpus, labels_memory_and_slots,
-    members_max, memory_left, must_mix_models, needs_more_than_one_slot, numerics_class,
+    Load, check_worker_fit, gpu, has_several_gpus, labels_memory_and_slots, members_max,
+    memory_left, must_mix_models, numerics_class,
 };
 use crate::spec::Spec;
 
@@ -32,7 +32,7 @@ struct FreePlaces<'a> {
 /// Finds where attempts of this spec can start now, best first. The result has one list for each
 /// attempt, with one place for each member. All of these attempts fit at the same time.
 ///
-/// - `may_queue`: whether an attempt may wait behind a running attempt.
+/// - `attempts_max`: how many attempts a slot may have. With 1, none waits behind a running one.
 /// - `usable`: selects the workers to consider.
 ///
 /// # Errors
@@ -42,13 +42,13 @@ pub fn decide_starts(
     cluster: &Cluster,
     spec: &Spec,
     load: &Load,
-    may_queue: bool,
+    attempts_max: usize,
     usable: impl Fn(&WorkerState) -> bool,
 ) -> Result<Vec<Vec<Place>>, Unschedulable> {
     let FreePlaces {
         mut free,
         mut memory,
-    } = find_free(cluster, spec, load, may_queue, usable)?;
+    } = find_free(cluster, spec, load, attempts_max, usable)?;
     let members_min = usize::from(spec.resources.min_workers());
     let workers = usize::from(spec.resources.workers);
     if workers == 1 {
@@ -105,7 +105,7 @@ pub fn decide_joins(
     beside: SlotId,
     usable: impl Fn(&WorkerState) -> bool,
 ) -> Vec<Place> {
-    let found = find_free(cluster, spec, load, false, usable);
+    let found = find_free(cluster, spec, load, 1, usable);
     let (Ok(FreePlaces { mut free, memory }), Some(worker)) =
         (found, cluster.worker(beside.worker))
     else {
@@ -129,14 +129,9 @@ fn find_free<'a>(
     cluster: &'a Cluster,
     spec: &Spec,
     load: &Load,
-    may_queue: bool,
+    attempts_max: usize,
     usable: impl Fn(&WorkerState) -> bool,
 ) -> Result<FreePlaces<'a>, Unschedulable> {
-    let attempts_max = if may_queue && !needs_more_than_one_slot(spec) {
-        QUEUE_PER_SLOT
-    } else {
-        1
-    };
     let by_model = has_several_gpus(spec)
         && !must_mix_models(
             spec,

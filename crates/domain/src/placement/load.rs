@@ -8,8 +8,8 @@ use crate::model::place::Place;
 use crate::model::worker::WorkerInfo;
 use crate::spec::Spec;
 
-/// Maximum number of attempts on a slot: the running one and the next one.
-pub const QUEUE_PER_SLOT: usize = 2;
+/// Maximum number of attempts on a slot: the running one, and those that are queued behind it.
+pub const QUEUE_PER_SLOT: usize = 4;
 
 /// The slots, GPU shares and memory that attempts and reservations take. The load may exceed the
 /// capacity, since a waiting trial can reserve slots that are still busy.

@@ -327,7 +327,7 @@ fn check_fleet(cluster: &Cluster, machines: &[&str], submitted: &[Wish], next: W
         fits(next, machines, &taken, None)
     };
     let spec: Spec = spec::check(job(0, &next.resources()).as_bytes(), &[]).unwrap();
-    let starts = decide_starts(cluster, &spec, &load, false, |_| true);
+    let starts = decide_starts(cluster, &spec, &load, 1, |_| true);
     assert_eq!(starts.is_ok(), expected, "{next:?}: {starts:?}");
 
     // All that are offered fit at once.

@@ -145,7 +145,7 @@ impl Leader {
 
         let usable = |worker: &WorkerState| !self.is_disk_full(worker.id());
         let spec = &sweep.spec;
-        decide_starts(cluster, spec, &load, false, usable).is_ok()
+        decide_starts(cluster, spec, &load, 1, usable).is_ok()
     }
 }
 

@@ -6,15 +6,18 @@ use bonfire_search::SchedulerKind;
 
 use super::fair_share::Rank;
 use super::pass::SchedulingPass;
-use crate::cluster::{Cluster, Sweep, SweepState};
+use crate::cluster::{Cluster, Sweep, SweepState, TrialState};
 use crate::id::{AttemptId, SweepId, WallMs, WorkerId};
 use crate::leader::{Action, Leader, Pending, Time};
 use crate::messages::order::Order;
 use crate::model::fault::AttemptEnd;
-use crate::placement::{Load, needs_more_than_one_slot, reuses_slots};
+use crate::placement::{Load, QUEUE_PER_SLOT, needs_more_than_one_slot, reuses_slots};
 
 /// Time after which a trial that is queued behind another trial may move to an idle slot.
 const QUEUED_MS_MAX: u64 = 500;
+/// See [`has_brief_trials`].
+const BRIEF_MS_MAX: u64 = 50;
+const BRIEF_TRIALS_MIN: u32 = 16;
 /// Time after which the order to give back a slot is repeated, in case the order was lost.
 const REPEAT_ORDER_MS: u64 = 5_000;
 
@@ -125,6 +128,17 @@ impl Leader {
         }
     }
 
+    /// How many attempts of this sweep a slot may have.
+    pub(in crate::leader) fn attempts_per_slot(&self, sweep: &Sweep) -> usize {
+        if !self.may_queue(sweep) {
+            1
+        } else if has_brief_trials(sweep) {
+            QUEUE_PER_SLOT
+        } else {
+            2
+        }
+    }
+
     fn sampler_uses_results(&self, sweep: &Sweep) -> bool {
         self.uses_results.get(&sweep.id).copied().unwrap_or(true)
     }
@@ -219,6 +233,25 @@ pub(in crate::leader) fn needs_slots(sweep: &Sweep) -> bool {
     sweep.runs_on_workers()
         && sweep.parallel_left() > 0
         && (!sweep.waiting().is_empty() || sweep.trials_left() > 0 || sweep.next_move().is_some())
+}
+
+/// Whether a trial takes hardly longer than storing its result and ordering the next one. With one
+/// queued trial, its slot would then be idle for much of the time.
+fn has_brief_trials(sweep: &Sweep) -> bool {
+    let completed = sweep.count(TrialState::Completed);
+    if completed < BRIEF_TRIALS_MIN {
+        return false;
+    }
+
+    let mut running = sweep
+        .running()
+        .iter()
+        .filter_map(|number| sweep.live_trial(*number));
+    let newest_start = running.next_back().and_then(|trial| trial.history.last());
+    let elapsed_ms = newest_start.map_or(0, |last| last.started.0.saturating_sub(sweep.started.0));
+    // By Little's law, this is the mean time from the order of a trial to its result.
+    let mean_ms = elapsed_ms * sweep.running().len() as u64 / u64::from(completed);
+    newest_start.is_some() && mean_ms < BRIEF_MS_MAX
 }
 
 /// The attempts that are queued behind another attempt on their slot, each with its worker.

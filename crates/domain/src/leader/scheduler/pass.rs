@@ -321,14 +321,16 @@ impl<'a> SchedulingPass<'a> {
         mut free: Vec<Vec<Place>>,
         mut allowed: usize,
     ) -> TurnOutcome {
-        if self.leader.may_queue(sweep) {
-            // An empty slot takes two trials at once: one runs, and the other is queued behind it.
-            let empty: Vec<Vec<Place>> = free
-                .iter()
-                .filter(|places| self.load.is_idle(places))
-                .cloned()
-                .collect();
-            free.extend(empty);
+        // A slot takes several trials at once: one runs, and the others are queued behind it.
+        let attempts_max = self.leader.attempts_per_slot(sweep);
+        let slots = free.len();
+        for taken in 1..attempts_max {
+            let has_room = |places: &&Vec<Place>| {
+                let mut attempts = places.iter().map(|place| self.load.attempts(place.first()));
+                attempts.all(|attempts| attempts + taken < attempts_max)
+            };
+            let with_room: Vec<_> = free[..slots].iter().filter(has_room).cloned().collect();
+            free.extend(with_room);
         }
 
         plan.capacity = plan.capacity.max(free.len());

@@ -88,7 +88,11 @@ impl Leader {
         // Do not queue the first trial of a sweep with a time limit. The limit would already run
         // while that trial waits behind a trial of another sweep.
         let has_time_limit = spec.search.as_ref().is_some_and(|s| s.limit.time.is_some());
-        let may_queue = self.may_queue(sweep) && !(has_time_limit && sweep.running().is_empty());
+        let attempts_max = if has_time_limit && sweep.running().is_empty() {
+            1
+        } else {
+            self.attempts_per_slot(sweep)
+        };
         let save_ms = OnceCell::new();
         let lacks_time = Cell::new(false);
 
@@ -102,7 +106,7 @@ impl Leader {
         let reachable = |w: &WorkerState| self.is_reachable(w.id());
         let usable = |w: &WorkerState| reachable(w) && has_time(w.id());
         let find_starts = |usable: &dyn Fn(&WorkerState) -> bool| {
-            decide_starts(cluster, spec, load, may_queue, usable)
+            decide_starts(cluster, spec, load, attempts_max, usable)
         };
         find_starts(&usable).map_err(|reason| {
             if lacks_time.get() && find_starts(&reachable).is_ok() {
