@@ -23,7 +23,7 @@ pub enum CheckpointCommand {
     Verify(NamedCheckpoint),
     /// Export a checkpoint, or a registered model as NAME, NAME@VERSION or NAME@ALIAS
     #[command(
-        after_help = "Examples:\n  bonfire checkpoint export last model.safetensors --best\n  bonfire checkpoint export digits-k2f/17 model.safetensors\n  bonfire checkpoint export digits@production model.onnx --format onnx"
+        after_help = "Examples:\n  bonfire checkpoint export best model.safetensors\n  bonfire checkpoint export digits-k2f/17 model.safetensors\n  bonfire checkpoint export digits@production model.onnx --format onnx"
     )]
     Export(ExportWeights),
     /// Delete a checkpoint
@@ -47,7 +47,8 @@ pub enum CheckpointCommand {
 #[derive(Clone, Debug, Args)]
 pub struct NamedCheckpoint {
     /// SWEEP/NUMBER@STEP, or SWEEP/NUMBER for the latest checkpoint of that trial; `last` is the
-    /// newest trial. With --best: a trial or a sweep; `last` is then the newest sweep
+    /// newest trial, and `best` the best checkpoint of the newest sweep. With --best: a trial or a
+    /// sweep; `last` is then the newest sweep
     pub checkpoint: String,
     /// Use the best checkpoint of the trial instead of the latest one; for a sweep, that of its
     /// best trial

@@ -142,6 +142,7 @@ impl Card {
             0 if trained.is_program() => ("Steps", description.step),
             epoch => ("Epochs", epoch),
         };
+        let results = description.results.clone().unwrap_or_default();
         let facts = [
             ("Task", &description.spec["task"]),
             ("Model", &model["kind"]),
@@ -160,6 +161,11 @@ impl Card {
             ("Threshold", &json!(trained.threshold_note())),
             ("Cross-validation", &json!(fold_note(description))),
             ("Refit", &json!(refit_note(description))),
+            ("Mean over new seeds", &json!(results.mean)),
+            (
+                "Not as asked for",
+                &json!((!results.caveats.is_empty()).then(|| results.caveats.join("; "))),
+            ),
             ("Trial", &json!(description.trial)),
             (unit, &json!(length)),
             (
@@ -187,7 +193,14 @@ impl Card {
             vec![format!("Network of {column}"), text]
         });
 
-        let metrics = description.metrics.iter();
+        let mut metrics = description.metrics.clone();
+        metrics.extend(
+            results
+                .test
+                .iter()
+                .map(|(name, value)| (name.clone(), json!(value))),
+        );
+        let metrics = metrics.iter();
         let section = |title, header, rows| Section {
             title,
             header,

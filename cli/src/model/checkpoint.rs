@@ -118,6 +118,7 @@ async fn find(
     checkpoint: &str,
     best: bool,
 ) -> Result<(CheckpointDocument, Option<CheckpointManifest>), Error> {
+    let best = best || checkpoint == "best";
     let document = documents::checkpoint(&link.fleet, checkpoint, best).await?;
     let manifest = match &document.manifest {
         Some(_) => Some(manifest(link, &document).await?),

@@ -50,7 +50,7 @@ pub async fn diff(global: &Global, a: &str, b: &str) -> Outcome {
 
 /// The full name of a checkpoint, and its weights.
 async fn load(link: &Link, checkpoint: &str) -> Result<(String, Vec<u8>), Error> {
-    let document = documents::checkpoint(&link.fleet, checkpoint, false).await?;
+    let document = documents::checkpoint(&link.fleet, checkpoint, checkpoint == "best").await?;
     let manifest = manifest(link, &document).await?;
     let bytes = read(link, &document, weights_part(&manifest, &document)?).await?;
     Ok((document.checkpoint, bytes))

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bonfire_client::{Client, Error, ErrorKind, cannot_write, documents};
 use bonfire_data::ModelColumns;
+use bonfire_domain::Digest;
 use bonfire_domain::description::{ModelDescription, ModelFormat};
 use bonfire_domain::model::checkpoint::CheckpointPart;
 use bonfire_domain::model::outputs::is_within;
@@ -158,13 +159,15 @@ async fn export_registered(
 /// # Errors
 /// As [`export`].
 pub async fn export_checkpoint(link: &Client, args: &ExportWeights) -> Result<Exported, Error> {
-    let document = documents::checkpoint(&link.fleet, &args.of.checkpoint, args.of.best).await?;
+    // A training continues from its latest checkpoint.
+    let is_best = args.of.best || (args.of.checkpoint == "best" && !args.all);
+    let document = documents::checkpoint(&link.fleet, &args.of.checkpoint, is_best).await?;
     let manifest = checkpoint_data::manifest(link, &document).await?;
     let trial = documents::trial(&link.fleet, &document.trial).await?;
     if !args.of.checkpoint.contains('@') {
         notices(value_note(&document, &trial).as_slice());
     }
-    if args.of.best {
+    if is_best {
         notices(candidates_note(&trial).as_slice());
     }
 
@@ -269,7 +272,7 @@ async fn write_model(
 ) -> Result<PathBuf, Error> {
     checkpoint_data::check_not_input(&args.file)?;
     let description_path = description_path(&args.file)?;
-    let replaced = replaced_note(&args.file, &description);
+    check_not_separated(&args.file, &description)?;
     let mut encodings = description.preprocessing.iter();
     let has_networks = encodings.any(|encoding| encoding.embedded().is_some());
     let format = match (args.format, description.model_kind()) {
@@ -291,7 +294,11 @@ async fn write_model(
 
     let failed = cannot_write(&args.file);
     let mut output = AtomicFile::create(&args.file).map_err(&failed)?;
-    let mut write = |bytes: &[u8]| output.write_all(bytes).map_err(&failed);
+    let mut hasher = blake3::Hasher::new();
+    let mut write = |bytes: &[u8]| {
+        hasher.update(bytes);
+        output.write_all(bytes).map_err(&failed)
+    };
     match (format, weights) {
         (WeightsFormat::Bonfire, Weights::Whole(weights)) => write(&weights)?,
         (WeightsFormat::Bonfire, Weights::InCheckpoint(document, part)) => {
@@ -305,12 +312,15 @@ async fn write_model(
         }
         (WeightsFormat::Onnx, weights) => {
             let weights = weights.read(link).await?;
-            let weights = onnx::convert(&weights, &description, ModelColumns::null_texts);
-            write(&weights.map_err(Error::failed)?)?;
+            let graph = onnx::convert(&weights, &description, ModelColumns::null_texts);
+            write(&graph.map_err(Error::failed)?)?;
+            // The description also serves an export of these weights beside this file.
+            hasher.reset().update(&weights);
             description.format = Some(ModelFormat::Onnx);
         }
     }
 
+    description.weights_digest = Some(Digest(*hasher.finalize().as_bytes()));
     let mut text = serde_json::to_string_pretty(&description).unwrap_or_default();
     text.push('\n');
     let written = AtomicFile::create(&description_path).and_then(|mut file| {
@@ -319,12 +329,7 @@ async fn write_model(
     });
     written.map_err(cannot_write(&description_path))?;
     output.finish().map_err(&failed)?;
-    notices(
-        &fold_note(&description)
-            .into_iter()
-            .chain(replaced)
-            .collect::<Vec<_>>(),
-    );
+    notices(fold_note(&description).as_slice());
     Ok(description_path)
 }
 
@@ -362,19 +367,22 @@ fn earlier_description(path: &Path) -> Option<ModelDescription> {
     serde_json::from_slice(&std::fs::read(path).ok()?).ok()
 }
 
-/// A note if the export takes the description away from the weights of another model, as
-/// `model.onnx` does from `model.safetensors`.
-fn replaced_note(file: &Path, description: &ModelDescription) -> Option<String> {
+/// # Errors
+/// The export would take the description away from the weights of another model, as `model.onnx`
+/// would from `model.safetensors`.
+fn check_not_separated(file: &Path, description: &ModelDescription) -> Result<(), Error> {
     let path = file.with_extension("json");
     let weights = file.with_extension("safetensors");
-    let earlier = earlier_description(&path).filter(|_| weights != file && weights.exists())?;
-    let is_other =
-        earlier.checkpoint != description.checkpoint || earlier.threshold != description.threshold;
-    is_other.then(|| {
-        format!(
-            "{} no longer describes {}, which is another model; export that file again before you use it",
-            path.display(),
-            weights.display()
-        )
-    })
+    let is_other = |earlier: ModelDescription| {
+        earlier.checkpoint != description.checkpoint || earlier.threshold != description.threshold
+    };
+    if weights == file || !weights.exists() || !earlier_description(&path).is_some_and(is_other) {
+        return Ok(());
+    }
+    let text = format!(
+        "the export would replace {}, which describes another model in {}",
+        path.display(),
+        weights.display()
+    );
+    Err(Error::failed(text).hint("choose another name, or remove those weights"))
 }

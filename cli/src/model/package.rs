@@ -132,6 +132,7 @@ impl Image {
         let version = trained.version.clone().unwrap_or_else(|| "1".to_owned());
         let mut description = trained.description.clone();
         description.version = Some(version.clone());
+        description.weights_digest = Some(bonfire_domain::Digest::of(&trained.weights));
         let model = [
             ("model/model.safetensors", trained.weights.to_vec()),
             ("model/model.json", serde_json::to_vec(&description)?),

@@ -1,7 +1,9 @@
 //! The results of `search.confirm`, as text.
 
 use bonfire_client::text;
-use bonfire_domain::view::{CandidateDocument, ConfirmationDocument, SweepDocument, TrialStatus};
+use bonfire_domain::view::{
+    CandidateDocument, ConfirmationDocument, SweepDocument, TrialRow, TrialStatus,
+};
 
 use super::{leaderboard, table};
 
@@ -55,21 +57,25 @@ pub fn describe(document: &SweepDocument) -> Option<String> {
     ))
 }
 
-/// Names the best fork if its value is better than the winner's. A fork has no mean over seeds, so
-/// it cannot win.
+/// Names the best fork of a program if its value is better than the winner's. Such a fork cannot be
+/// repeated, so it has no mean over seeds.
 fn better_fork(document: &SweepDocument, confirmation: &ConfirmationDocument) -> Option<String> {
     let winner = confirmation.candidates.first()?;
     if !confirmation.complete || winner.mean.is_none() {
         return None;
     }
 
-    let goal = leaderboard::goal(document);
     let winner = document.trials.iter().find(|t| t.trial == winner.trial)?;
-    let forks = document.trials.iter().filter(|t| t.parent.is_some());
-    let fork = forks.min_by(|a, b| a.compare(b, goal))?;
-    fork.compare(winner, goal).is_lt().then(|| {
+    let is_left_out =
+        |t: &&TrialRow| t.parent.is_some() && t.confirmed.is_none() && t.excluded.is_none();
+    let fork = leaderboard::rank(document).into_iter().find(is_left_out)?;
+    let is_better = match document.objective.goal.as_str() {
+        "maximize" => fork.value > winner.value,
+        _ => fork.value < winner.value,
+    };
+    is_better.then(|| {
         format!(
-            "The fork {} has a better value than {}, but forks are not repeated and cannot win. To use the fork, write its name in place of best.\n",
+            "The fork {} has a better value than {}, but it was not repeated and cannot win. To use the fork, write its name in place of best.\n",
             fork.trial, winner.trial
         )
     })

@@ -4,8 +4,7 @@ use bonfire_client::text;
 use bonfire_domain::classes::with_class;
 use bonfire_domain::model::fault::EARLIER_LINES;
 use bonfire_domain::model::metric::TEST_PREFIX;
-use bonfire_domain::search::Goal;
-use bonfire_domain::view::{SweepDocument, TrialStatus};
+use bonfire_domain::view::{SweepDocument, TrialRow, TrialStatus};
 
 use super::{confirmation, table};
 
@@ -150,34 +149,14 @@ pub fn summary(document: &SweepDocument) -> String {
     )
 }
 
-/// Whether low or high values of the sweep's objective are better.
-pub(super) fn goal(document: &SweepDocument) -> Goal {
-    match document.objective.goal.as_str() {
-        "maximize" => Goal::Maximize,
-        _ => Goal::Minimize,
-    }
-}
-
-/// Trials with a value, best first. Of equal ones, the lower number comes first. Those that break
-/// `search.require` come last. Repeats are left out, and the trials that they have compared come
-/// first, in the order of their means.
-pub fn rank(document: &SweepDocument) -> Vec<&bonfire_domain::view::TrialRow> {
-    let goal = goal(document);
+/// The trials that have a place, in that order.
+pub fn rank(document: &SweepDocument) -> Vec<&TrialRow> {
     let mut ranked: Vec<_> = document
         .trials
         .iter()
-        .filter(|t| t.value.is_some() && t.repeats.is_none())
+        .filter(|t| t.place.is_some())
         .collect();
-    ranked.sort_by(|a, b| a.compare(b, goal));
-    if let Some(confirmation) = document.confirmation.as_ref().filter(|c| c.complete) {
-        let place = |trial: &str| {
-            confirmation
-                .candidates
-                .iter()
-                .position(|c| c.trial == trial)
-        };
-        ranked.sort_by_key(|row| place(&row.trial).unwrap_or(usize::MAX));
-    }
+    ranked.sort_by_key(|row| row.place);
     ranked
 }
 
@@ -191,7 +170,7 @@ mod tests {
     fn document(goal: &str, values: &[Option<f64>]) -> SweepDocument {
         let trial = |(number, value): (usize, &Option<f64>)| {
             json!({
-                "trial": format!("a-1/{number}"), "number": number, "state": "completed", "attempts": 1, "value": value,
+                "trial": format!("a-1/{number}"), "number": number, "state": "completed", "attempts": 1, "value": value, "place": number + 1,
                 "epochs": 1, "parameters": {"optimizer.lr": 0.01}, "worker": null, "reason": null
             })
         };
@@ -203,34 +182,12 @@ mod tests {
         serde_json::from_value(document).unwrap()
     }
 
-    #[track_caller]
-    fn check(goal: &str, values: &[Option<f64>], expected: &[u32]) {
-        let document = document(goal, values);
-        let found: Vec<u32> = rank(&document).iter().map(|t| t.number).collect();
-        assert_eq!(found, expected, "{goal} {values:?}");
-    }
-
-    #[test]
-    fn trials_are_ranked_by_the_goal() {
-        check(
-            "maximize",
-            &[Some(0.1), Some(0.9), None, Some(0.9)],
-            &[1, 3, 0],
-        );
-        check(
-            "minimize",
-            &[Some(0.1), Some(-0.9), None, Some(0.0)],
-            &[1, 3, 0],
-        );
-        check("minimize", &[], &[]);
-    }
-
     #[test]
     fn a_pruned_winner_is_explained() {
         let mut document = document("minimize", &[Some(0.1), Some(0.2)]);
         document.trials[1].state = TrialStatus::Pruned;
         assert!(!leaderboard(&document, 10).contains(PRUNED_WINNER));
-        document.trials[1].value = Some(0.0);
+        document.trials[0].place = Some(3);
         assert!(leaderboard(&document, 10).contains(PRUNED_WINNER));
     }
 

@@ -223,6 +223,8 @@ fn columns(document: &SweepDocument, finals: &Finals) -> Vec<(String, Vec<Cell>)
         columns.push((title, cells.collect()));
     }
 
+    add_standings(document, &mut columns);
+
     // This column is the last, so that a restart neither moves nor renames the others.
     if trials.iter().any(|t| t.extra_training.is_some()) {
         let title = qualified("trial", "extra_training", |name| is_column(&columns, name));
@@ -231,6 +233,38 @@ fn columns(document: &SweepDocument, finals: &Finals) -> Vec<(String, Vec<Cell>)
     }
 
     columns
+}
+
+/// Adds where each trial stands, and the winner's results on the test rows.
+fn add_standings(document: &SweepDocument, columns: &mut Vec<(String, Vec<Cell>)>) {
+    let mut add = |name: &str, cell: &dyn Fn(&TrialRow) -> Option<Cell>| {
+        let cells: Vec<_> = document.trials.iter().map(cell).collect();
+        if cells.iter().any(Option::is_some) {
+            let title = qualified("trial", name, |title| is_column(columns, title));
+            let cells = cells.into_iter().map(|cell| cell.unwrap_or(Cell::Null));
+            columns.push((title, cells.collect()));
+        }
+    };
+    add("place", &|t| Some(Cell::Int(t.place?.into())));
+    add("excluded", &|t| t.excluded.clone().map(Cell::Text));
+    add("confirmed_mean", &|t| Some(Cell::Real(t.confirmed?.mean)));
+    add("best_checkpoint", &|t| {
+        t.best_checkpoint.clone().map(Cell::Text)
+    });
+    let Some(best) = &document.best else {
+        return;
+    };
+    for (name, value) in &best.test {
+        add(name, &|t| {
+            (t.trial == best.trial).then_some(Cell::Real(*value))
+        });
+    }
+    let caveats = (!best.caveats.is_empty()).then(|| best.caveats.join("; "));
+    add("caveats", &|t| {
+        (t.trial == best.trial)
+            .then(|| caveats.clone().map(Cell::Text))
+            .flatten()
+    });
 }
 
 fn is_column(columns: &[(String, Vec<Cell>)], name: &str) -> bool {

@@ -9,7 +9,9 @@ use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::sweep::submit::Submission;
 use bonfire_client::{Client, Error, text};
 use bonfire_domain::dataset::{BlobRef, parse_version};
-use bonfire_domain::spec::{Difference, Problem, Spec, TrainingStage, parameters_json};
+use bonfire_domain::spec::{
+    Difference, Problem, Spec, TrainingStage, parameter_names, parameters_json,
+};
 use bonfire_serving::model::portable::{Contents, EXTENSION, PortableCheckpoint};
 
 use super::learning_rate;
@@ -97,8 +99,11 @@ fn continuing(file: &SpecFile, saved: &Contents) -> Result<Spec, Error> {
     let mut stages = saved.stages[current.unwrap_or(0)..].to_vec();
     stages[0].from_step = checkpoint.step;
     let undisturbed = saved.spec.during(&stages[0]).map_err(does_not_fit)?;
+    let first = saved.spec.during(&saved.stages[0]).map_err(does_not_fit)?;
+    let changed = changed_settings(file, &first);
     for stage in &mut stages {
-        stage.parameters.retain(|name, _| !file.is_overridden(name));
+        let is_replaced = |name: &str| file.is_overridden(name) || changed.contains(&name);
+        stage.parameters.retain(|name, _| !is_replaced(name));
     }
 
     let mut spec = file.spec.clone();
@@ -136,6 +141,16 @@ fn continuing(file: &SpecFile, saved: &Contents) -> Result<Spec, Error> {
     spec.continuation.checkpoint = Some(imported);
     spec.continuation.stages = stages;
     Ok(spec)
+}
+
+/// The settings that the file fixes to another value than the trial began with.
+fn changed_settings(file: &SpecFile, first: &Spec) -> Vec<&'static str> {
+    let searched = parameter_names(&file.spec);
+    let written = file.written();
+    let is_fixed =
+        |path: &&str| !searched.contains(path) && written.iter().any(|text| text.contains(path));
+    let differences = first.differences(&file.spec).into_iter();
+    differences.map(|one| one.path).filter(is_fixed).collect()
 }
 
 fn changes_of_training(old: &Spec, new: &Spec) -> Vec<Difference> {

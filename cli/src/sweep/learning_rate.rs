@@ -67,19 +67,28 @@ pub fn describe(old: &Spec, new: &Spec, rows: u64, step: u64) -> Option<String> 
 
 /// The rate of the step that follows `completed` steps.
 fn rate(spec: &Spec, rows: u64, completed: u64) -> f64 {
-    // The schedule counts the batches of one model. A step may have several batches, and the models
-    // of all folds take their steps in turn.
+    // The schedule counts the batches of one model.
     let batches = batches_per_epoch(spec, rows).max(1);
+    let steps = steps_per_epoch(spec, rows);
+    let total = batches.saturating_mul(spec.budget());
+    let position = completed.saturating_mul(batches) / steps;
+    learning_rate(&spec.optimizer, &spec.schedule, total, batches, position)
+}
+
+/// A step may have several batches, and the models of all folds take their steps in turn.
+pub fn steps_per_epoch(spec: &Spec, rows: u64) -> u64 {
+    let models = u64::from(spec.data.as_ref().map_or(1, |data| data.split.models()));
+    if spec.model.is_trees() {
+        return models;
+    }
     let batches_per_step = spec
         .train
         .strategy
         .map_or(1, |local| local.inner_steps.into());
-    let models = spec.data.as_ref().map_or(1, |data| data.split.models());
-    let steps = batches.div_ceil(batches_per_step) * u64::from(models);
-
-    let total = batches.saturating_mul(spec.budget());
-    let position = completed.saturating_mul(batches) / steps;
-    learning_rate(&spec.optimizer, &spec.schedule, total, batches, position)
+    batches_per_epoch(spec, rows)
+        .max(1)
+        .div_ceil(batches_per_step)
+        * models
 }
 
 /// With three significant digits.

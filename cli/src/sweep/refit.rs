@@ -4,17 +4,21 @@ use std::path::Path;
 
 use bonfire_client::sweep::submit::{Submission, submit};
 use bonfire_client::sweep::{origin, own};
-use bonfire_client::{Error, REFIT_OF, documents, text};
+use bonfire_client::{Client, Error, REFIT_OF, documents, text};
 use bonfire_domain::Digest;
 use bonfire_domain::admission::Notices;
-use bonfire_domain::spec::{ModelSpec, Notify, Period, Spec, SplitBy, is_hidden_address};
-use bonfire_domain::view::TrialDocument;
+use bonfire_domain::spec::{
+    ModelSpec, Notify, Period, Spec, SplitBy, TrainingStage, is_hidden_address, value_from_json,
+};
+use bonfire_domain::view::{CheckpointDocument, TrialDocument};
+use bonfire_serving::model::weights::prepared;
 
 use crate::args::{Global, RefitTrial};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
 use crate::output::{note, notices};
 use crate::sweep::foreground::{Foreground, Interrupt};
+use crate::sweep::learning_rate::steps_per_epoch;
 use crate::sweep::run;
 
 const SUFFIX: &str = "-refit";
@@ -32,7 +36,7 @@ pub async fn refit(global: &Global, args: &RefitTrial) -> Outcome {
         own::check(fleet, &args.trial).await?;
         let best = documents::checkpoint(fleet, &args.trial, !args.trial.contains('@')).await?;
         let trial = documents::trial(fleet, &best.trial).await?;
-        let spec = spec_of(&trial)?;
+        let spec = spec_of(&trial.at_step(best.step))?;
         // No number of epochs suits all networks.
         if follows_time(&spec) && !spec.model.is_trees() && 2 * best.epoch < u64::from(spec.train.epochs) {
             notices(&[format!(
@@ -42,18 +46,13 @@ pub async fn refit(global: &Global, args: &RefitTrial) -> Outcome {
             )]);
         }
         let submission = Submission {
-            spec: on_all_rows(spec, &best.trial, best.epoch),
+            spec: with_stages(&front.link, &trial, &best).await?,
             dataset: trial.dataset.as_deref().and_then(Digest::parse),
             valid: None,
             origin: origin::of(Path::new(".")),
             notices: Notices::default(),
             findings: Vec::new(),
         };
-        if let Some(parent) = &trial.row.parent {
-            notices(&[format!("{} was forked from {parent}; the new trial uses the last parameters from its first epoch on",
-                best.trial
-            )]);
-        }
         if u64::from(submission.spec.train.epochs) > best.epoch.max(1) {
             notices(&[format!(
                 "{} was best after {}, which is too few to learn the level of the newest rows, so the new trial trains longer",
@@ -99,6 +98,56 @@ fn spec_of(trial: &TrialDocument) -> Result<Spec, Error> {
             "{name} was already trained on all rows"
         )))
     }
+}
+
+/// [`on_all_rows`] with the stages through which the trial has come to its best checkpoint. Each
+/// begins after as many epochs as it did then.
+async fn with_stages(
+    client: &Client,
+    trial: &TrialDocument,
+    best: &CheckpointDocument,
+) -> Result<Spec, Error> {
+    let first = spec_of(&trial.at_step(1))?;
+    let mut spec = on_all_rows(first.clone(), &best.trial, best.epoch);
+    spec.continuation.stages.clear();
+    let stages: Vec<_> = trial
+        .stages
+        .iter()
+        .filter(|stage| stage.from_step < best.step)
+        .collect();
+    if stages.len() < 2 {
+        return Ok(spec);
+    }
+
+    let name = &best.trial;
+    let rows = prepared(client, trial).await?.ok_or_else(|| {
+        let text = format!(
+            "the prepared rows of {name} are deleted, so its stages cannot be measured in epochs"
+        );
+        Error::failed(text).hint(format!("bonfire trial repeat {name} prepares them again"))
+    })?;
+    let all_rows = rows.train.rows + rows.valid.rows + rows.test.map_or(0, |test| test.rows);
+    let old_steps = steps_per_epoch(&first, rows.train.rows);
+    let new_steps = steps_per_epoch(&spec, all_rows);
+    for stage in stages {
+        let parameters = stage.parameters.iter();
+        let parameters =
+            parameters.filter_map(|(name, value)| Some((name.clone(), value_from_json(value)?)));
+        spec.continuation.stages.push(TrainingStage {
+            from_step: stage.from_step * new_steps / old_steps,
+            epochs: stage.epochs.unwrap_or(first.train.epochs),
+            parameters: parameters.collect(),
+        });
+    }
+    if let Some(last) = spec.continuation.stages.last_mut() {
+        // The best checkpoint may be in the middle of the stage's first epoch.
+        spec.train.epochs = spec
+            .train
+            .epochs
+            .max((last.from_step / new_steps + 1) as u32);
+        last.epochs = spec.train.epochs;
+    }
+    Ok(spec)
 }
 
 /// The spec that trains `trial` again on all rows, up to the epoch of its best checkpoint or

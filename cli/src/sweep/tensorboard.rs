@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use bonfire_client::documents::{self, MetricPoint};
 use bonfire_client::{Error, text};
-use bonfire_domain::view::{TrialDocument, run_id};
-use serde_json::json;
+use bonfire_domain::view::{SweepDocument, TrialDocument, TrialRow, run_id};
+use serde_json::{Value, json};
 
 use self::events::Scalar;
 use self::run::Run;
@@ -19,6 +19,8 @@ use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::progress::Transfer;
 use crate::output::{is_json, note, notices, print_result};
+
+type Standing = Vec<(String, Value)>;
 
 /// What an export has done, for one trial or for several.
 #[derive(Default)]
@@ -36,8 +38,12 @@ pub async fn export_trial(global: &Global, args: &ExportTrial) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let trial = documents::trial(&link.fleet, &args.trial).await?;
     let name = trial.row.trial.clone();
+    let sweep = name.split('/').next().unwrap_or_default();
+    let sweep = documents::sweep(&link.fleet, sweep).await?;
+    let row = sweep.trials.iter().find(|row| row.trial == name);
+    let standing = row.map(|row| standing(&sweep, row)).unwrap_or_default();
     let mut exported = Exported::default();
-    exported.add(&link, trial, &args.folder).await?;
+    exported.add(&link, trial, standing, &args.folder).await?;
 
     let folder = folder_of(&args.folder, &name).display().to_string();
     let document = json!({
@@ -59,7 +65,9 @@ pub async fn export_sweep(global: &Global, selector: &str, logdir: &Path) -> Out
     let mut transfer = Transfer::new("exporting", "trials");
     for (done, row) in (1..).zip(&sweep.trials) {
         let trial = documents::trial(&link.fleet, &row.trial).await?;
-        exported.add(&link, trial, logdir).await?;
+        exported
+            .add(&link, trial, standing(&sweep, row), logdir)
+            .await?;
         transfer.update(done, Some(total));
     }
     drop(transfer);
@@ -77,10 +85,17 @@ pub async fn export_sweep(global: &Global, selector: &str, logdir: &Path) -> Out
 
 impl Exported {
     /// Writes what the folder of a trial lacks.
-    async fn add(&mut self, link: &Link, trial: TrialDocument, logdir: &Path) -> Result<(), Error> {
+    async fn add(
+        &mut self,
+        link: &Link,
+        trial: TrialDocument,
+        standing: Standing,
+        logdir: &Path,
+    ) -> Result<(), Error> {
         let name = trial.row.trial;
         let mut hyperparameters = trial.row.parameters;
         hyperparameters.extend(trial.hyperparameters);
+        hyperparameters.extend(standing);
         let mut run = Run::with_hyperparameters(events::session_start(&hyperparameters));
 
         let mut points = documents::metrics(&link.fleet, &name, &[]).await?;
@@ -121,6 +136,39 @@ impl Exported {
             note(&format!("show them with: tensorboard --logdir {logdir}"));
         }
     }
+}
+
+/// The columns of TensorBoard's table of hyperparameters that say where a trial stands. Its own
+/// columns have the last value of each curve. Empty until a search has ended.
+fn standing(sweep: &SweepDocument, row: &TrialRow) -> Standing {
+    if sweep.state.is_open() || sweep.trials.len() < 2 {
+        return Standing::new();
+    }
+
+    let mut all = vec![
+        ("place".to_owned(), json!(row.place)),
+        ("value".to_owned(), json!(row.value)),
+        ("excluded".to_owned(), json!(row.excluded)),
+        (
+            "confirmed_mean".to_owned(),
+            json!(row.confirmed.map(|one| one.mean)),
+        ),
+    ];
+    if let Some(best) = sweep.best.as_ref().filter(|best| best.trial == row.trial) {
+        all.extend(
+            best.test
+                .iter()
+                .map(|(name, value)| (name.clone(), json!(value))),
+        );
+        all.extend(
+            (!best.caveats.is_empty())
+                .then(|| ("caveats".to_owned(), json!(best.caveats.join("; ")))),
+        );
+    }
+    let known = all.into_iter().filter(|(_, value)| !value.is_null());
+    known
+        .map(|(name, value)| (format!("bonfire.{name}"), value))
+        .collect()
 }
 
 /// Each trial has its own folder, which TensorBoard shows as a run.

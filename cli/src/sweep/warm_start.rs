@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::sweep::submit::Submission;
 use bonfire_client::{Client, Error, ErrorKind, documents, text};
+use bonfire_domain::classes::Positive;
 use bonfire_domain::dataset::{BlobRef, Column, Encoding, ModelLayout, OutputShape};
 use bonfire_domain::description::ModelFormat;
 use bonfire_domain::meaning::Categories;
@@ -121,6 +122,7 @@ impl Source {
         let layout = ModelLayout {
             encodings: model.description.preprocessing,
             output,
+            seen: None,
         };
         if let (Some(old), Some(new)) = (&spec.data, &mut taken.data)
             && !old.has_dates_version_2()
@@ -246,9 +248,22 @@ impl Source {
         for blob in &self.blobs {
             client.fleet.blobs().put(blob.clone()).await?;
         }
-        let warning = overlap::warning(client, self, &submission.spec, &dataset).await;
-        submission.notices.warnings.extend(warning);
-        Ok(())
+        if written.positive.is_none()
+            && let Some(class) = self.positive_class(data, &dataset.columns)
+        {
+            data.positive = Some(class);
+        }
+        overlap::keep_out(client, self, submission, &dataset).await
+    }
+
+    /// The positive class of the source, as the new rows spell it. `None` if they lack it.
+    fn positive_class(&self, data: &DataSpec, columns: &[Column]) -> Option<String> {
+        let output = &self.layout.output;
+        let class = &output.classes()[Positive::of(&self.spec, output)?.class];
+        let counts = label_of(data, columns)?.top.iter();
+        let names: Vec<String> = counts.map(|(name, _)| name.clone()).collect();
+        let index = Categories::new(&names).find(class)?;
+        Some(names[index].clone())
     }
 
     /// A regression keeps the scale of the source's label, which may not suit the new label.

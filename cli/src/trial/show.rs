@@ -58,6 +58,36 @@ pub async fn show(global: &Global, selector: &str) -> Outcome {
     })
 }
 
+fn standing_facts(document: &TrialDocument) -> Vec<(&'static str, String)> {
+    let mut facts = Vec::new();
+    if !document.forks.is_empty() {
+        facts.push(("forks", document.forks.join(", ")));
+    }
+    facts.extend(document.row.excluded.clone().map(|why| ("cannot win", why)));
+    if let Some(confirmed) = document.row.confirmed {
+        let mean = text::number(confirmed.mean);
+        facts.push((
+            "confirmed",
+            format!("{mean}, the mean of {} seeds", confirmed.seeds),
+        ));
+    }
+    if let Some(best) = &document.as_best {
+        let test = best.test.iter();
+        facts.extend(test.map(|(name, value)| {
+            (
+                "on the test rows",
+                format!("{name} {}", text::number(*value)),
+            )
+        }));
+        facts.extend(
+            best.caveats
+                .iter()
+                .map(|caveat| ("not as asked for", text::visible(caveat))),
+        );
+    }
+    facts
+}
+
 pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> String {
     let row = &document.row;
     let mut facts = vec![
@@ -138,6 +168,7 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
     if let Some(parent) = &row.parent {
         facts.push(("forked from", parent.clone()));
     }
+    facts.extend(standing_facts(document));
 
     facts.extend(
         row.not_kept

@@ -199,7 +199,7 @@ fn changes_since(
 
         let status = SweepStatus {
             state: sweep.state.clone(),
-            best_value: sweep.best.map(|(value, _)| value),
+            best_value: sweep.best_trial().map(|(value, _)| value),
         };
         let recorded = view.cluster.sent_alerts();
         for event in events(previous.get(&sweep.id), &status).filter(|e| notify.tells(e)) {
@@ -301,6 +301,12 @@ fn summary(event: &str, row: &view::SweepRow, error: Option<&str>) -> String {
     }
     if let Some(best) = &row.best {
         text += &format!("\n{}: {} {}", best.trial, row.objective.metric, best.value);
+        for (name, value) in best.further_results() {
+            text += &format!(", {name} {value}");
+        }
+        for caveat in &best.caveats {
+            text += &format!("\n{caveat}");
+        }
     }
     if let Some(error) = error {
         text += &format!("\n{error}");

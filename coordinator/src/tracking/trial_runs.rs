@@ -2,11 +2,12 @@
 //! when a client searches for runs.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::cluster::{Cluster, Sweep, Trial, TrialState};
-use bonfire_domain::view::{job_command, run_id, run_parameters, value_name};
+use bonfire_domain::view::{exclusion_text, job_command, run_id, run_parameters, value_name};
 use bonfire_domain::{Digest, TrialId, WallMs};
 use bonfire_records::{Metric, Pair, RunsError, TrialRun, Write};
 use tokio::sync::Mutex;
@@ -15,6 +16,11 @@ use tokio::task::spawn_blocking;
 use crate::app::App;
 use crate::tracking::runs::Runs;
 use crate::tracking::tracker::{Points, Series, Tracker};
+
+/// The tag that says why a trial with a value cannot win.
+pub(crate) const EXCLUDED_TAG: &str = "bonfire.excluded";
+/// The tag with the [`pauses`] of a trial, which the pages leave out of its duration.
+pub(crate) const PAUSES_TAG: &str = "bonfire.pauses";
 
 /// Usual minimum time between two updates.
 const UPDATE_PAUSE: Duration = Duration::from_secs(1);
@@ -178,6 +184,22 @@ fn read_last_values(series: Series) -> Vec<(String, f64)> {
         .collect()
 }
 
+/// The times in which a trial has waited between its attempts, in milliseconds since 1970.
+pub(crate) fn pauses(trial: &Trial) -> Vec<Range<u64>> {
+    let mut attempts: Vec<_> = trial.history.iter().collect();
+    attempts.sort_by_key(|attempt| attempt.started);
+
+    let mut pauses = Vec::new();
+    let mut last_end = None;
+    for attempt in attempts {
+        pauses.extend(last_end.map(|end| end..attempt.started.0));
+        let end = attempt.ended.as_ref().map_or(u64::MAX, |(at, _)| at.0);
+        last_end = last_end.max(Some(end));
+    }
+    pauses.retain(|pause| !pause.is_empty());
+    pauses
+}
+
 pub(crate) fn trial_run(
     sweep: &Sweep,
     trial: &Trial,
@@ -193,12 +215,19 @@ pub(crate) fn trial_run(
     let ended = last_attempt.and_then(|attempt| Some(time(attempt.ended.as_ref()?.0)));
 
     let objective = &sweep.spec.objective.metric;
-    let value = sweep.value_of(trial);
+    let standing = sweep.standing(trial);
+    let value = standing.value;
     // A failed trial may have no value any more. The tag then names its last reported objective.
     let name = value.map_or_else(|| format!("last {objective}"), |_| value_name(&sweep.spec));
+    let pauses = pauses(trial).into_iter();
+    let pauses: Vec<String> = pauses
+        .map(|pause| format!("{}-{}", pause.start, pause.end))
+        .collect();
     let tags = [
         ("bonfire.objective", (!objective.is_empty()).then_some(name)),
         ("bonfire.command", job_command(&sweep.spec)),
+        (EXCLUDED_TAG, exclusion_text(sweep, &standing)),
+        (PAUSES_TAG, (!pauses.is_empty()).then(|| pauses.join(" "))),
     ];
 
     let tag = |(key, value): (&str, Option<String>)| {

@@ -18,6 +18,7 @@ mod groups;
 mod images;
 mod kept;
 mod label;
+mod listed;
 mod offset;
 mod part;
 mod ranges;

@@ -4,10 +4,10 @@
 pub mod alerts;
 mod artifacts;
 mod attempts;
+mod best;
 mod confirmation;
 mod datasets;
 mod external;
-mod extra_training;
 mod fleet;
 mod holds;
 mod hours;
@@ -46,16 +46,17 @@ use crate::id::{Digest, SweepId, WallMs};
 use crate::model::origin::Origin;
 use crate::spec::{Objective, TrialValue};
 
+pub use crate::cluster::{ExtraTraining, TrainingUnit};
 pub use crate::leader::pool::{JobDocument, PoolDocument};
 pub use crate::leader::{HoldDocument, LoadingDocument, RUNNING_MAX};
 pub use crate::model::time::{time_of, time_text};
 pub use crate::spec::{parameters_json, value_from_json, value_json};
 pub use artifacts::{ArtifactDocument, artifacts_of, links_of};
 pub use attempts::AttemptDocument;
+pub use best::{BestDocument, MeanDocument, best, exclusion_text};
 pub use confirmation::{CandidateDocument, ConfirmationDocument};
 pub use datasets::{DatasetDocument, TreeDocument, dataset, datasets};
 pub use external::{AskDocument, TellDocument, ask_document};
-pub use extra_training::{ExtraTraining, TrainingUnit};
 pub use fleet::{
     FleetDocument, NodeDocument, WorkerDocument, absent_workers, cordoned_workers, lost_workers,
     used_slots, workers,
@@ -74,8 +75,7 @@ pub use provenance::{
 pub use queue::{QueueDocument, RunningEntry, UserEntry, WaitingEntry, queue};
 pub use redaction::{hide_env, hide_env_of_model, without_env, without_shell};
 pub use reported_values::reported_values;
-pub use row::{TrialRow, trial_row};
-use row::{finite, trial_rows};
+pub use row::{TrialRow, trial_row, trial_rows};
 pub use sample::keep_sample;
 pub use space::SpaceDocument;
 pub use stages::StageDocument;
@@ -90,20 +90,6 @@ pub use trial::{
     trial,
 };
 pub use warnings::{SEVERAL_MODELS, WarningDocument};
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct BestDocument {
-    pub trial: String,
-    pub value: f64,
-    pub parameters: BTreeMap<String, serde_json::Value>,
-    /// Metrics on the test rows at the best evaluation, after the sweep has ended.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub test: BTreeMap<String, f64>,
-    /// Why the fleet lacks the weights that achieve `value`. Only set after the sweep has ended,
-    /// and never in lists of sweeps.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub no_weights: Option<String>,
-}
 
 /// The output of `run SPEC -o json` and `sweep show NAME -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -218,6 +204,9 @@ pub struct SweepRow {
     pub trials: u32,
     /// `limit.trials`, if it is set.
     pub limit: Option<u32>,
+    /// The forks and repeats, which come on top of `limit`.
+    #[serde(default)]
+    pub added: u32,
     /// Whether external clients run the trials.
     #[serde(default)]
     pub external: bool,
@@ -271,24 +260,6 @@ fn objective(sweep: &Sweep, objective: &Objective) -> ObjectiveDocument {
             Goal::Maximize => "maximize".to_owned(),
         },
     }
-}
-
-fn best(sweep: &Sweep) -> Option<BestDocument> {
-    let (value, number) = sweep.best_trial()?;
-    let trial = sweep.trial(number)?;
-    let test = if sweep.state.is_terminal() {
-        finite(sweep.test_metrics(number))
-    } else {
-        BTreeMap::new()
-    };
-
-    Some(BestDocument {
-        trial: sweep.label_of(number),
-        value,
-        parameters: parameters_json(&trial.parameters),
-        test,
-        no_weights: None,
-    })
 }
 
 fn seconds(sweep: &Sweep, wall: WallMs) -> f64 {
@@ -414,6 +385,7 @@ pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
             .collect(),
         trials: sweep.next,
         limit: trials_max(sweep),
+        added: sweep.next.saturating_sub(sweep.sampled),
         external: sweep.spec.is_external(),
         started: time_text(sweep.started),
         seconds: seconds(sweep, wall),

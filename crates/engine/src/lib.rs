@@ -38,6 +38,7 @@ pub use device::{CudaGpu, HAS_GPU, HAS_TORCH, VulkanGpu, cuda_gpu, test_device, 
 pub use error::{DeviceError, SavedError, TrainError};
 pub use metrics::loss_function::Target;
 pub use metrics::ranking::Ranking;
+pub use metrics::tally::rescale_values;
 pub use metrics::{MetricName, OwnMetric};
 pub use networks::net::NetInput;
 pub use numbers::shapes::feature_ranges;

@@ -138,6 +138,7 @@ impl ProgramSupervisor<'_> {
             saver.checkpoint_count(),
             saver.has_several_trainings(),
         );
+        let end = self.running.reports.fail_if_incomparable(end);
         self.running.reports.fail_if_diverged(end)
     }
 

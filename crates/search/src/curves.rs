@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::cohort::Cohorts;
 use crate::{Event, Goal};
 
 /// The number of trials on a rung that are used: those with the highest numbers, so that the order
@@ -21,6 +22,11 @@ pub(crate) struct Curves {
     /// For each rung, the newest trials that have reached it.
     recent: Vec<BTreeSet<u32>>,
     trials: BTreeMap<u32, Curve>,
+    #[serde(default)]
+    pub(crate) cohorts: Cohorts,
+    /// By trial and rung, the cohorts other than 0.
+    #[serde(default)]
+    late: BTreeMap<(u32, usize), u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +59,8 @@ impl Curves {
             recent: vec![BTreeSet::new(); targets.len()],
             targets,
             trials: BTreeMap::new(),
+            cohorts: Cohorts::One,
+            late: BTreeMap::new(),
         }
     }
 
@@ -86,7 +94,12 @@ impl Curves {
         let before = curve.at_rungs.len();
         let reached = self.targets.partition_point(|target| *target <= at);
         curve.at_rungs.resize(reached, curve.best);
-        for recent in &mut self.recent[before..reached] {
+        for rung in before..reached {
+            let cohort = self.cohorts.of(self.targets[rung], at);
+            if cohort > 0 {
+                self.late.insert((number, rung), cohort);
+            }
+            let recent = &mut self.recent[rung];
             recent.insert(number);
             if recent.len() > RECENT_MAX {
                 recent.pop_first();
@@ -97,6 +110,7 @@ impl Curves {
 
     pub(crate) fn forget(&mut self, number: u32) {
         self.trials.remove(&number);
+        self.late.retain(|(trial, _), _| *trial != number);
         for recent in &mut self.recent {
             recent.remove(&number);
         }
@@ -105,6 +119,10 @@ impl Curves {
     /// The newest trials that have reached a rung.
     pub(crate) fn recent(&self, rung: usize) -> impl Iterator<Item = u32> {
         self.recent[rung].iter().copied()
+    }
+
+    pub(crate) fn cohort(&self, number: u32, rung: usize) -> u64 {
+        self.late.get(&(number, rung)).copied().unwrap_or(0)
     }
 
     /// The highest rung that a trial has reached.

@@ -13,6 +13,7 @@
 //! To add a sampler, add a variant of [`SamplerKind`], a file in `sampler/`, and an arm to each
 //! `match` on the variants. Schedulers are added in the same way, with [`SchedulerKind`].
 
+mod cohort;
 mod curves;
 mod event;
 mod explain;

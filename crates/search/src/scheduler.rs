@@ -27,6 +27,7 @@ use std::slice;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cohort::Cohorts;
 use crate::{Event, Goal};
 use asha::Asha;
 use auto::{Auto, AutoStopping};
@@ -160,6 +161,29 @@ impl Scheduler {
             budget,
             state,
         })
+    }
+
+    /// For trials that may report at other times than the rungs: compares only values from about
+    /// the same amount of training. Must be called before the first event.
+    #[must_use]
+    pub fn with_cohorts(mut self) -> Scheduler {
+        let cohorts = match &mut self.state {
+            State::Asha(asha) | State::Pasha(Pasha { asha, .. }) => vec![&mut asha.cohorts],
+            State::Hyperband(all) => all
+                .brackets
+                .iter_mut()
+                .map(|one| &mut one.cohorts)
+                .collect(),
+            State::Stopping(stopping) => vec![&mut stopping.cohorts],
+            State::Auto(Auto { curves, .. }) | State::AutoStopping(AutoStopping { curves, .. }) => {
+                vec![&mut curves.cohorts]
+            }
+            _ => Vec::new(),
+        };
+        for own in cohorts {
+            *own = Cohorts::ByTraining;
+        }
+        self
     }
 
     /// The first target of a new trial, in units of training. With Hyperband it depends on the

@@ -17,7 +17,7 @@ pub use calendar::{CALENDAR_DAYS, Date, DateInput, DatePart};
 pub use digit_dates::{DIGIT_YEARS, days_of_digits, digits_of_days};
 pub use embedded::Embedded;
 pub use encoding::{Encoding, UNKNOWN_CATEGORY, standardised};
-pub use layout::ModelLayout;
+pub use layout::{ModelLayout, SeenRows};
 
 /// Rows in a block, the unit for addressing, shuffling and preparing.
 pub const BLOCK_ROWS: u64 = 4_096;
@@ -250,7 +250,10 @@ impl Preparation {
             },
             task: spec.task?,
             label: data.label.clone(),
-            split: data.split.clone(),
+            split: Split {
+                stratify: data.split.is_stratified().then_some(true),
+                ..data.split.clone()
+            },
             fold: (data.split.folds > 0).then_some(0),
             image: data.image.clone(),
             text: data.text.clone(),
@@ -306,7 +309,8 @@ impl Preparation {
                 valid: 0.0,
                 test: 0.0,
                 folds: 0,
-                stratify: false,
+                stratify: None,
+                copies_together: false,
                 seed: 0,
                 by: SplitBy::None,
                 column: None,

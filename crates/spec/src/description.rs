@@ -80,9 +80,30 @@ pub struct ModelDescription {
     /// Earlier versions did not record it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub program: Option<ProgramNeeds>,
+    /// In exports and packages: the digest of the weights in the file of safetensors that belongs
+    /// to this description. Earlier versions did not record it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub weights_digest: Option<Digest>,
+    /// How the trial stood when it was the best of its sweep.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub results: Option<Results>,
     /// The keys of later versions, which exports and packages keep.
     #[serde(flatten)]
     pub unknown: Map<String, Value>,
+}
+
+/// What belongs to the value of a sweep's best checkpoint.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Results {
+    /// The mean of the objective over the seeds of `search.confirm`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mean: Option<f64>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub test: BTreeMap<String, f64>,
+    /// Settings with which the trial has not trained, although it was given them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub caveats: Vec<String>,
 }
 
 /// What a user's program had in training, besides its files and parameters.

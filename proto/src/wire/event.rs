@@ -342,6 +342,7 @@ impl From<Failure> for failed::Failure {
             Failure::Command => failed::Failure::Command(Plain {}),
             Failure::OutOfGpuMemory => failed::Failure::OutOfGpuMemory(Plain {}),
             Failure::NoObjective => failed::Failure::NoObjective(Plain {}),
+            Failure::Incomparable => failed::Failure::Incomparable(Plain {}),
         }
     }
 }
@@ -364,6 +365,7 @@ impl From<failed::Failure> for Failure {
             failed::Failure::Command(_) => Failure::Command,
             failed::Failure::OutOfGpuMemory(_) => Failure::OutOfGpuMemory,
             failed::Failure::NoObjective(_) => Failure::NoObjective,
+            failed::Failure::Incomparable(_) => Failure::Incomparable,
         }
     }
 }

@@ -206,7 +206,7 @@ class Sweep:
         document = self._connection.read("trial", "show", name)
         if document["checkpoints"]:
             best = _summary.best_checkpoint(self._document, document)
-            self._connection.read("checkpoint", "export", *best, str(target))
+            self._connection.read("checkpoint", "export", best, str(target))
         elif any(one["name"] == CHECKPOINT for one in document["artifacts"]):
             self._unpack_checkpoint(name, target)
         else:

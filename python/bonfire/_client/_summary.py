@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
-from typing import Any
 
 from ._earlier import Record
 from ._progress import Progress
@@ -74,15 +74,8 @@ def reason_of(trial: Document, sweep: Document) -> str:
 def rows(document: Document) -> list[list[str]]:
     """The names of the columns, and the best trials."""
     objective = document["objective"] or {"metric": "", "goal": "minimize"}
-    winner = (document["best"] or {}).get("trial")
-    sign = -1 if objective["goal"] == "maximize" else 1
-
-    def rank(trial: dict[str, Any]) -> tuple[Any, ...]:
-        is_out = trial.get("feasible") is False or trial.get("pareto") is False
-        value = trial["value"]
-        return trial["trial"] != winner, value is None, is_out, sign * (value or 0)
-
-    trials = sorted(document["trials"], key=rank)[:_ROWS_SHOWN]
+    trials = sorted(document["trials"], key=lambda one: one.get("place", math.inf))
+    trials = trials[:_ROWS_SHOWN]
     names = sorted({name for trial in trials for name in trial["parameters"]})
     objectives = document.get("objectives") or [objective]
     metrics = [one["metric"] or "value" for one in objectives]
@@ -95,23 +88,18 @@ def rows(document: Document) -> list[list[str]]:
     return rows
 
 
-def best_checkpoint(sweep: Document, trial: Document) -> list[str]:
+def best_checkpoint(sweep: Document, trial: Document) -> str:
     """How `checkpoint export` names it."""
-    rated = [one for one in trial["checkpoints"] if one["value"] is not None]
-    if not rated:
-        return [trial["trial"]]
-    sign = -1 if sweep["objective"]["goal"] == "maximize" else 1
-    best = min(rated, key=lambda one: (sign * one["value"], one["step"]))
-    is_equal = trial["value"] in (None, best["value"])
-    # `--best` would give the last one. But a function may return a value from before a pause, and a failed one returns none.
-    if is_equal and _counts_returned(sweep):
-        return [f"{trial['trial']}@{best['step']}"]
-    if not is_equal and Record.of(sweep) and not sweep["objective"].get("value"):
+    name: str = trial.get("best_checkpoint", trial["trial"])
+    values = [one["value"] for one in trial["checkpoints"] if one["checkpoint"] == name]
+    value = next(iter(values), None)
+    is_other = None not in (value, trial["value"]) and value != trial["value"]
+    if is_other and Record.of(sweep) and not sweep["objective"].get("value"):
         Progress(quiet=False).warn(
             f"warning: {trial['trial']} has the value {trial['value']:.6g}, "
-            f"but its best checkpoint has {best['value']:.6g}; call bonfire.save in each epoch"
+            f"but its best checkpoint has {value:.6g}; call bonfire.save in each epoch"
         )
-    return [trial["trial"], "--best"]
+    return name
 
 
 def _counts_returned(sweep: Document) -> bool:

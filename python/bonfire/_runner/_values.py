@@ -199,9 +199,8 @@ class Epochs:
                 and saved == [*range(2, self.count + 1)]
                 and any("checkpoint" in one for one in self.held)
             ):
-                warn(
-                    "save-after-yield",
-                    "the function seems to save after its yield, so each checkpoint has the value of the next epoch; save before the yield",
+                raise RuntimeError(
+                    "the function saves after its yield, so each checkpoint would have the value of the next epoch; save before the yield"
                 )
         except Stopped:
             values.close()

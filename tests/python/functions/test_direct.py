@@ -146,6 +146,12 @@ def test_a_variable_that_the_function_reads_reaches_its_trials(bonfire, monkeypa
         monkeypatch.setenv("SCALE", str(scale))
         assert values(bonfire.tune(objective, {"x": [1]}, **GRID)) == [scale]
 
+    def by_names(x):
+        return x * sum(len(os.getenv(name, "")) for name in ("SCALE", "HF_TOKEN"))
+
+    monkeypatch.setenv("HF_TOKEN", "hf_4Ktq81Lm")
+    assert values(bonfire.tune(by_names, {"x": [1]}, **GRID)) == [by_names(1)]
+
 
 def test_results_that_stay_in_the_trial_are_named(bonfire, tmp_path):
     script = {"__name__": "__main__", "results": [], "table": numpy.ones(2)}
@@ -223,7 +229,12 @@ def test_views_stay_and_what_outdates_values_is_named(bonfire, own, tmp_path, ca
     def objective(x):
         whole[0, 1] = x
         for _ in range(bonfire.epochs()):
+            bonfire.save(name)
             yield view[2] * int(Path(name).read_text())
+
+    def saves_late(x):
+        for _ in range(bonfire.epochs()):
+            yield x
             bonfire.save(name)
 
     name = str(scale)
@@ -231,11 +242,12 @@ def test_views_stay_and_what_outdates_values_is_named(bonfire, own, tmp_path, ca
     module.K += module.g()
     assert "trials compute cached.f again" in warnings_of(module.g, tmp_path)
     assert values(bonfire.tune(objective, {"x": [3]}, epochs=2, **GRID)) == [6]
-    assert "seems to save after its yield" in capsys.readouterr().err
     scale.write_text("1")
     bonfire.tune(objective, {"x": [3]}, epochs=3, **GRID)
     told = capsys.readouterr().err
     assert f"{scale} has changed since" in told and "earlier values may still count" in told
+    with pytest.raises(Exception, match="saves after its yield"):
+        bonfire.tune(saves_late, {"x": [3]}, epochs=2, **GRID)
 
 
 def test_the_second_import_destroys_nothing(bonfire, own, tmp_path, monkeypatch):

@@ -58,13 +58,21 @@ def test_the_printed_rates_are_the_logged_ones_and_an_export_has_the_spec_of_its
 
 
 @pytest.mark.parametrize("schedule", [{}, {"kind": "constant", "warmup": 0}])
-def test_a_ranking_of_different_schedules_says_so(here, schedule):
+def test_a_search_gets_more_epochs_only_if_its_schedule_stays(here, schedule):
     here.write(search=grid(0.02), schedule=schedule)
     here.run("run", "s.yaml")
     here.write(search=grid(0.01, 0.02), schedule=schedule, train={"epochs": 8})
-    assert "the learning rate" in here.run("run", "s.yaml", "--resume")
-    topics = [warning["topic"] for warning in here.json("sweep", "show", "last").get("warnings", [])]
-    assert topics == ([] if schedule else ["schedules"])
+    if not schedule:
+        assert "would not be that of a new search" in here.refusal("run", "s.yaml", "--resume")
+        return
+
+    def values():
+        return {t["parameters"]["optimizer.lr"]: t["value"] for t in here.json("sweep", "show", "last")["trials"]}
+
+    here.run("run", "s.yaml", "--resume")
+    continued = values()
+    here.run("run", "s.yaml", "--name=fresh")
+    assert continued == values()
 
 
 def test_a_damaged_optimiser_state_does_not_cost_the_finished_weights(here):

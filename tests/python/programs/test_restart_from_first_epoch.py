@@ -42,14 +42,13 @@ def test_only_a_script_that_trains_its_first_epoch_again_is_marked(tmp_path, has
     settings = {} if hands_in else watched
     write_spec(tmp_path, command=["python3", "train.py", "{lr}"], search=grid(lr=[0.1]), **settings)
 
-    warnings = warnings_of(tmp_path, "run", "tune.yaml")
+    warnings_of(tmp_path, "run", "tune.yaml")
     trial = json.loads(commands_in(tmp_path)("trial", "show", "best", "-o", "json"))
     epochs = 4 if begins_again else 3
     assert [attempt["from_step"] for attempt in trial["attempt_history"]] == [0, 1]
     assert (trial["value"], trial["trained"]["epochs"]) == (0.9 ** (2 * epochs), epochs)
     mark = {"unit": "epoch", "trained": 4, "expected": 3}
     assert trial.get("extra_training") == (mark if begins_again else None)
-    assert ("extra-training" in warnings) == begins_again
 
     commands_in(tmp_path)("sweep", "export", "last", "trials.csv")
     (row,) = csv.DictReader((tmp_path / "trials.csv").read_text().splitlines())

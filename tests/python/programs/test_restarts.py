@@ -67,15 +67,17 @@ def exported_steps(folder, trial):
         (TRAINS_MORE, False, "9 evaluations instead of 6"),
     ],
 )
-def test_a_winner_that_a_restart_has_trained_longer_is_marked(tmp_path, epochs, has_optimizer, mark):
+def test_training_that_a_restart_has_added_is_marked_and_does_not_count(tmp_path, epochs, has_optimizer, mark):
     write_project(tmp_path, epochs, has_optimizer)
-    assert mark in warnings_of(tmp_path, "run", "tune.yaml")["extra-training"]
+    warnings_of(tmp_path, "run", "tune.yaml")
     sweep, restarted = sweep_and_restarted_trial(tmp_path)
     assert [trial for trial in sweep["trials"] if "extra_training" in trial] == [restarted]
     assert restarted["trained"]["steps"] == (18 if has_optimizer else None)
     bonfire = commands_in(tmp_path)
     assert f"{restarted['trial']} trained longer after a restart: {mark}" in bonfire("sweep", "show", "last")
-    assert mark in bonfire("trial", "show", "best")
+    assert mark in bonfire("trial", "show", restarted["trial"])
+    assert (sweep["best"]["parameters"]["lr"], restarted["value"]) == (0.11, 0.9**12)
+    assert exported_steps(tmp_path, restarted["trial"]) == 12
 
 
 def test_an_honest_restart_is_not_marked_and_each_checkpoint_has_its_steps(tmp_path):

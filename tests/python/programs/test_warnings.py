@@ -84,13 +84,25 @@ def test_an_option_that_can_lose_its_value_is_refused(tmp_path):
     assert warnings_of(tmp_path, "run", "tune.yaml") == {}
 
 
-def test_a_range_from_0_to_1_and_a_summary_that_matches_get_warnings(tmp_path):
+def test_a_range_from_0_to_1_gets_a_warning_and_a_summary_does_not_count(tmp_path):
     script = "echo Epoch 1 loss 3; echo Epoch 2 loss 2; echo test loss $0"
     search = {**grid(), "parameters": {"dropout": {"min": 0, "max": 1}}}
     write_spec(tmp_path, files=[], command=["sh", "-c", script, "{dropout}"], metrics=PRINTED, search=search)
     done = subprocess.run([BONFIRE, "validate", "tune.yaml"], cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0 and "has only the values 0 and 1" in done.stderr
-    assert '"test loss ' in warnings_of(tmp_path, "run", "tune.yaml")["summary-value"]
+    assert warnings_of(tmp_path, "run", "tune.yaml") == {}
+    sweep = json.loads(commands_in(tmp_path)("sweep", "show", "last", "-o", "json"))
+    assert [trial["value"] for trial in sweep["trials"]] == [2, 2]
+
+
+def test_the_first_trial_with_folds_as_epochs_fails_its_search(tmp_path):
+    script = "for fold in 1 2 3; do for epoch in 1 2 3; do echo Epoch $epoch loss $0.$fold$epoch; done; done"
+    search = {**grid(x=[1, 2, 3]), "limit": {"parallel": 1}}
+    write_spec(tmp_path, files=[], command=["sh", "-c", script, "{x}"], metrics=PRINTED, search=search)
+    done = subprocess.run([BONFIRE, "run", "tune.yaml"], cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 1 and "report the mean of the folds" in done.stdout + done.stderr
+    sweep = json.loads(commands_in(tmp_path)("sweep", "show", "last", "-o", "json"))
+    assert (sweep["best"], [trial["state"] for trial in sweep["trials"]].count("failed")) == (None, 1)
 
 
 def test_one_bar_for_all_epochs_gets_a_warning(tmp_path):

@@ -198,7 +198,7 @@ fn limit_validation(data: &mut DataSpec, share: f64) {
         split.valid = valid;
         split.test = 0.0;
         split.folds = 0;
-        split.stratify = false;
+        split.stratify = None;
     }
 }
 

@@ -119,6 +119,10 @@ impl Restoration {
                 .trim_end_matches('/'),
         ) {
             shown.to_string().into()
+        } else if let Some(folder) = matching_folder(folder, &saved)
+            && glob::matches(name_pattern, &name)
+        {
+            folder.join(name)
         } else {
             let text = format!(
                 "{shown} does not match {pattern} of checkpoint.files, so the program would not find it"
@@ -161,6 +165,23 @@ impl Restoration {
         }
         Ok(parts)
     }
+}
+
+/// A folder that matches a pattern such as `outputs/*/checkpoints`: the one in which the export has
+/// the further files, or else one with zeros, which sorts before those with dates.
+fn matching_folder(pattern: &str, saved: &Path) -> Option<PathBuf> {
+    let export = saved.parent()?;
+    let mut folder = PathBuf::new();
+    for part in pattern.split('/') {
+        let entries = entries_of(&export.join(&folder)).unwrap_or_default();
+        let folders = entries
+            .iter()
+            .filter(|entry| entry.is_dir())
+            .map(|entry| name_of(entry));
+        let existing = folders.filter(|name| glob::matches(part, name)).max();
+        folder.push(existing.unwrap_or_else(|| part.replace("**", "*").replace(['*', '?'], "0")));
+    }
+    glob::matches(pattern, folder.to_str()?).then_some(folder)
 }
 
 /// The entries of a folder. Empty for a file.

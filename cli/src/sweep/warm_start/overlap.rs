@@ -1,49 +1,104 @@
-//! Finds out whether a warm start is validated or tested on rows on which its source was trained.
+//! Keeps the rows on which the source of a warm start was trained out of its validation and test.
 
 use bonfire_client::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
 use bonfire_client::dataset::files::total_bytes;
-use bonfire_client::{Client, documents};
+use bonfire_client::sweep::submit::Submission;
+use bonfire_client::{Client, Error, documents};
 use bonfire_data::Fingerprints;
-use bonfire_domain::dataset::{DatasetManifest, Encoding, parse_version};
+use bonfire_domain::dataset::{DatasetManifest, Encoding, ModelLayout, SeenRows, parse_version};
 use bonfire_domain::glob;
 use bonfire_domain::spec::{Spec, SplitBy};
 
-use super::Source;
+use super::{Source, add_blob};
 
 const CONSEQUENCE: &str =
     "better than on new rows: measure on newer rows only, with data.valid or a split by time";
 
-/// `None` if the source has seen neither the validation rows nor the test rows of the spec.
-pub(super) async fn warning(
+/// The least number of rows that a random split needs for each of its parts, among those that the
+/// source has not seen.
+const UNSEEN_ROWS_MIN: u64 = 10;
+
+/// The rows of a dataset on which a source was trained.
+#[derive(Default)]
+struct Overlap {
+    /// For each part with more such rows than chance explains, a text such as `25 of the 60
+    /// validation rows`.
+    parts: Vec<String>,
+    /// For each row, whether the source has seen it. `None` for a row that is not usable.
+    is_seen: Vec<Option<bool>>,
+}
+
+/// Changes a random split, and warns of one that the user has fixed.
+///
+/// # Errors
+/// Too few rows are left for the validation, or the fleet's refusal.
+pub(super) async fn keep_out(
     client: &Client,
     source: &Source,
-    spec: &Spec,
+    submission: &mut Submission,
     dataset: &DatasetManifest,
-) -> Option<String> {
+) -> Result<(), Error> {
+    let spec = &mut submission.spec;
     if !spec.has_validation() {
-        return None;
+        return Ok(());
     }
 
     let name = &source.name;
-    let why_unknown = match count(client, source, spec, dataset).await {
-        Ok(seen) if !seen.is_empty() => {
-            return Some(format!(
-                "{name} was trained on {} or on equal ones, so the results will be {CONSEQUENCE}",
-                seen.join(" and ")
-            ));
-        }
-        Ok(_) if source.spec.is_warm_start() => "it has itself started from another model",
-        Ok(_) => return None,
-        Err(why) => why,
+    let warnings = &mut submission.notices.warnings;
+    let found = count(client, source, spec, dataset).await;
+    let is_second_hand = source.spec.is_warm_start();
+    let why_unknown = match &found {
+        Ok(_) => is_second_hand.then_some("it has itself started from another model"),
+        Err(why) => Some(*why),
     };
-    Some(format!(
-        "it cannot be known whether {name} was trained on validation rows, because {why_unknown}. If so, the results will be {CONSEQUENCE}"
-    ))
+    let Some(overlap) = found.ok().filter(|overlap| !overlap.parts.is_empty()) else {
+        warnings.extend(why_unknown.map(|why| format!(
+            "it cannot be known whether {name} was trained on validation rows, because {why}. If so, the results will be {CONSEQUENCE}"
+        )));
+        return Ok(());
+    };
+
+    let trained_on = format!(
+        "{name} was trained on {} or on equal ones",
+        overlap.parts.join(" and ")
+    );
+    if !spec.has_random_split() {
+        warnings.push(format!(
+            "{trained_on}, so the results will be {CONSEQUENCE}"
+        ));
+        return Ok(());
+    }
+
+    let unseen = overlap
+        .is_seen
+        .iter()
+        .filter(|row| **row == Some(false))
+        .count() as u64;
+    let parts = spec.data.as_ref().map_or(1, |data| data.split.parts());
+    if unseen < UNSEEN_ROWS_MIN * parts {
+        let text = format!(
+            "{trained_on}, and only {unseen} rows are new to it, which is too few to validate on"
+        );
+        return Err(Error::invalid(text)
+            .hint("add new rows, name other rows with data.valid, or set data.split.by: none"));
+    }
+
+    let is_seen = overlap.is_seen.iter().map(|row| *row == Some(true));
+    let layout = ModelLayout {
+        seen: Some(SeenRows::new(dataset.version, is_seen)),
+        ..source.layout.clone()
+    };
+    if let Some(stored) = &mut spec.continuation.source {
+        let mut blobs = Vec::new();
+        stored.layout = add_blob(&mut blobs, serde_json::to_vec(&layout).unwrap_or_default());
+        client.fleet.blobs().put(blobs.remove(0)).await?;
+    }
+    submission.notices.notes.push(format!(
+        "the rows on which {name} was trained are all for training, and only the other {unseen} are split"
+    ));
+    Ok(())
 }
 
-/// For each part with more copies of the source's training rows than chance explains, a text such
-/// as `25 of the 60 validation rows`.
-///
 /// # Errors
 /// Why the rows cannot be compared.
 async fn count(
@@ -51,15 +106,15 @@ async fn count(
     source: &Source,
     spec: &Spec,
     dataset: &DatasetManifest,
-) -> Result<Vec<String>, &'static str> {
+) -> Result<Overlap, &'static str> {
     let (Some(old), Some(new)) = (&source.spec.data, &spec.data) else {
-        return Ok(Vec::new());
+        return Ok(Overlap::default());
     };
     // With folds, the later folds validate on the training rows of the first.
     let has_same_rows = source.dataset == Some(dataset.version) && old.valid == new.valid;
     if has_same_rows && old.split == new.split && old.missing == new.missing && new.split.folds == 0
     {
-        return Ok(Vec::new());
+        return Ok(Overlap::default());
     }
 
     let lacks_rows = "this fleet does not have its rows";
@@ -81,14 +136,22 @@ async fn count(
         found.validation.extend(found.training);
     }
 
+    let known = Copies::new(training, Equality::of(&source.spec, &old_dataset));
     let seen = |(part, fingerprints): (&str, Vec<u64>)| {
-        let mut copies = Copies::new(training.clone(), Equality::of(&source.spec, &old_dataset));
+        let mut copies = known.clone();
         copies.add(fingerprints);
         let (known, rows) = copies.found()?;
         Some(format!("{known} of the {rows} {part} rows"))
     };
     let parts = [("validation", found.validation), ("test", found.test)];
-    Ok(parts.into_iter().filter_map(seen).collect())
+    let is_seen = found
+        .by_row
+        .iter()
+        .map(|row| row.map(|row| known.is_known(row)));
+    Ok(Overlap {
+        parts: parts.into_iter().filter_map(seen).collect(),
+        is_seen: is_seen.collect(),
+    })
 }
 
 /// The spec without the columns that the source does not read.

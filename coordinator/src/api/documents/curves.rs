@@ -2,6 +2,7 @@
 //! importance of parameters.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bonfire_domain::cluster::Cluster;
 use bonfire_domain::model::metric::Point;
@@ -20,6 +21,7 @@ use super::{DocumentError, encode, failed, on_blocking_thread};
 use crate::api::context::Context;
 use crate::tracking::ancestors::{Chain, chain};
 use crate::tracking::tracker::{Points, Series};
+use crate::tracking::trial_runs::pauses;
 
 /// Maximum number of points in the document, for all trials together.
 const POINTS_MAX: usize = 40_000;
@@ -43,7 +45,7 @@ struct Curve {
     number: u32,
     steps: Vec<u64>,
     epochs: Vec<f64>,
-    /// Seconds since the trial's first point.
+    /// Seconds since the trial's first point, without the pauses between its attempts.
     seconds: Vec<f64>,
     values: Vec<f64>,
 }
@@ -69,10 +71,9 @@ pub(super) async fn curves(
     if is_sample {
         let cluster = cluster.clone();
         let wall = context.clock.wall();
-        let goal = sweep.spec.objective.goal;
         let sample = move || {
             let mut trials = view::sweep(&cluster, id, wall).map_or_else(Vec::new, |s| s.trials);
-            view::keep_sample(&mut trials, goal);
+            view::keep_sample(&mut trials);
             Ok(trials.iter().map(|trial| trial.number).collect())
         };
         numbers = on_blocking_thread(sample).await?;
@@ -98,7 +99,10 @@ pub(super) async fn curves(
                 number: *number,
             });
             let chains: Vec<Chain> = ids.map(|id| chain(&cluster, id)).collect();
-            result = add_tracked_curves(context, chains, points_max, result).await?;
+            let trials = numbers.iter().map(|number| sweep.trial(*number));
+            let pauses = trials.map(|trial| trial.map_or_else(Vec::new, |trial| pauses(&trial)));
+            result =
+                add_tracked_curves(context, chains, pauses.collect(), points_max, result).await?;
         }
     }
 
@@ -111,13 +115,14 @@ pub(super) async fn curves(
 async fn add_tracked_curves(
     context: &Context,
     chains: Vec<Chain>,
+    pauses: Vec<Vec<Range<u64>>>,
     points_max: usize,
     mut result: Curves,
 ) -> Result<Curves, DocumentError> {
     let trials: Vec<TrialId> = chains.iter().flatten().map(|(id, _)| *id).collect();
     let mut series = find_series(context, trials).await?.into_iter();
     on_blocking_thread(move || {
-        for chain in chains {
+        for (chain, pauses) in chains.into_iter().zip(pauses) {
             let number = chain.first().map_or(0, |(id, _)| id.number);
             let last_steps = chain.iter().map(|(_, last_step)| *last_step);
             let parts: Vec<_> = series.by_ref().take(chain.len()).zip(last_steps).collect();
@@ -126,21 +131,33 @@ async fn add_tracked_curves(
             result.thinned |= points.len() > points_max;
             result
                 .trials
-                .push(downsampled_curve(number, &points, points_max));
+                .push(downsampled_curve(number, &points, &pauses, points_max));
         }
         Ok(result)
     })
     .await
 }
 
-fn downsampled_curve(number: u32, points: &[Point], points_max: usize) -> Curve {
-    let start_ms = points.first().map_or(0, |point| point.time.0);
+fn downsampled_curve(
+    number: u32,
+    points: &[Point],
+    pauses: &[Range<u64>],
+    points_max: usize,
+) -> Curve {
+    let training_ms = |point: &Point| {
+        let time = point.time.0;
+        let waited = pauses
+            .iter()
+            .map(|pause| time.clamp(pause.start, pause.end) - pause.start);
+        time - waited.sum::<u64>()
+    };
+    let start_ms = points.first().map_or(0, training_ms);
     let mut curve = Curve {
         number,
         ..Curve::default()
     };
     for point in downsample(points, points_max, |point| (point.step, point.value)) {
-        let elapsed_ms = point.time.0.saturating_sub(start_ms);
+        let elapsed_ms = training_ms(point).saturating_sub(start_ms);
         curve.steps.push(point.step);
         curve.epochs.push(point.epoch);
         curve.seconds.push(elapsed_ms as f64 / 1e3);

@@ -6,7 +6,7 @@ import { bytes, count, distinct, number } from "./format.js";
 import { card, empty, firstOf, fold, searchField, select, tiles, toggle } from "./parts.js";
 import { address, call } from "./requests.js";
 import { BAND_NOTE, averagesSeeds, meanLines, seedKey, seedsToggle } from "./seeds.js";
-import { COLOURS, byInterest, colour, grouped, isSystem, isTechnical, likelyGoal, smooth } from "./series.js";
+import { COLOURS, byInterest, colour, grouped, isSystem, isTechnical, likelyGoal, smooth, trainingClock } from "./series.js";
 import { grid } from "./table.js";
 
 const CHARTS_SHOWN = 12;
@@ -62,18 +62,29 @@ export function line(xs, ys, smoothing) {
 /** The time of the first point of a run. */
 const start = (curves) => [...curves.values()].reduce((first, curve) => Math.min(first, curve.times[0] ?? first), Infinity);
 
+/** The points of a curve after which a trial has trained with another plan. */
+function stageMarks({ stages = [], curves }, key, by) {
+  const curve = by !== "time" && curves.get(key);
+  const found = curve ? stages.slice(1).map((stage) => curve.steps.findLastIndex((step) => step <= stage.from_step)) : [];
+  const marked = found.filter((at) => at >= 0);
+  if (marked.length === 0) return [];
+  const [x, y] = [by === "step" ? curve.steps : curve.epochs, curve.values].map((all) => marked.map((at) => all[at]));
+  return [{ name: "new stage", names: marked.map(() => "new stage"), x, y, points: true, colour: colour(COLOURS - 1) }];
+}
+
 /** One metric of some runs: [{ id, name, href, curves }]. A single run has a colour for each key, and several have one for each run. */
 function metricChart({ title, keys }, runs, settings) {
   // The steps of system metrics are not those of the training.
   const by = isSystem(keys[0]) ? "time" : settings.by;
   const seriesOf = (run, index) => {
-    const first = by === "time" && start(run.curves);
+    const clock = trainingClock(run);
+    const first = by === "time" && clock(start(run.curves));
     return keys
       .filter((key) => run.curves.has(key))
       .map((key) => {
         const { steps, epochs, times, values } = run.curves.get(key);
         const points = line(
-          { step: steps, epoch: epochs, time: first !== false && times.map((time) => (time - first) / 1000) }[by],
+          { step: steps, epoch: epochs, time: first !== false && times.map((time) => (clock(time) - first) / 1000) }[by],
           values,
           settings.smoothing,
         );
@@ -87,7 +98,7 @@ function metricChart({ title, keys }, runs, settings) {
       });
   };
   const lines = runs.flatMap(seriesOf);
-  const series = settings.compares && averagesSeeds() ? meanLines(lines) : lines;
+  const series = settings.compares && averagesSeeds() ? meanLines(lines) : [...lines, ...stageMarks(runs[0], keys[0], by)];
   const isThinned = runs.some((run) => keys.some((key) => run.curves.get(key)?.count > run.curves.get(key)?.values.length));
   const notes = [
     settings.compares && keys.length > 1 && keys.map((key, at) => `${["solid", "dashed", "dotted"][at] ?? "other"}: ${key}`).join(", "),

@@ -41,7 +41,10 @@ const SHOWN = 8;
 const finished = (sweep) =>
   ["completed", "pruned", "failed", "cancelled", "paused"].reduce((sum, state) => sum + (sweep.counts[state] ?? 0), 0);
 
-export const progress = (sweep) => (sweep.limit ? `${finished(sweep)} of ${sweep.limit}` : String(finished(sweep)));
+/** Repeats and forks come on top of the limit. */
+const planned = (sweep) => sweep.limit + (sweep.added ?? 0);
+
+export const progress = (sweep) => (sweep.limit ? `${finished(sweep)} of ${planned(sweep)}` : String(finished(sweep)));
 
 const noSweeps = () => empty("There are no sweeps yet. To start one:", "bonfire init --example digits\nbonfire run digits.yaml");
 
@@ -92,7 +95,7 @@ function sweepCard(sweep, curves, queue) {
     { key: sweep.sweep, class: "card sweep" },
     h("div", { class: "head" }, h("h3", {}, sweepLink(sweep.sweep)), sweep.owner && quiet(sweep.owner), badge(stateOf(sweep))),
     objective.metric && h("div", { class: "best" }, h("div", {}, value || quiet("No value yet")), bestCurve(sweep, curves)),
-    sweep.limit > 1 && bar(finished(sweep) / sweep.limit, `Progress of ${sweep.sweep}`),
+    sweep.limit > 1 && bar(finished(sweep) / planned(sweep), `Progress of ${sweep.sweep}`),
     h(
       "div",
       { class: "head" },

@@ -6,7 +6,7 @@ import { readCurves } from "./metrics.js";
 import { badge, link, quiet, swatch, trialPath, when } from "./parts.js";
 import { withProvenance } from "./provenance.js";
 import { MLFLOW, address, call, escaped, orNull } from "./requests.js";
-import { colour, likelyGoal } from "./series.js";
+import { colour, likelyGoal, trainingClock } from "./series.js";
 
 /** Maximum number of runs that can be ticked. */
 export const CHOSEN_MAX = 24;
@@ -112,7 +112,8 @@ export const runState = (run) => [!(run.hasDiverged && run.state === "finished")
 
 export function runSeconds(run) {
   const end = run.state === "running" ? Date.now() : run.ended;
-  return run.started && end ? (end - run.started) / 1000 : null;
+  const clock = trainingClock(run);
+  return run.started && end ? (clock(end) - clock(run.started)) / 1000 : null;
 }
 
 /** The name of a run, with its colour if it is one of the runs in the charts. */

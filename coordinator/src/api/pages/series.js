@@ -88,3 +88,10 @@ export function nearest(values, wanted) {
   }
   return wanted - values[low] <= values[high] - wanted ? low : high;
 }
+
+/** Returns a function that takes the pauses between the attempts of a trial out of a time. */
+export function trainingClock(run) {
+  const pauses = run.tags?.get("bonfire.pauses")?.split(" ") ?? [];
+  const ranges = pauses.map((pause) => pause.split("-").map(Number));
+  return (time) => ranges.reduce((rest, [start, end]) => rest - (Math.min(Math.max(time, start), end) - start), time);
+}

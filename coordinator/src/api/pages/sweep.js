@@ -20,14 +20,14 @@ const IMPORTANCE_MS = 30_000;
 const SAMPLE_MAX = 2000;
 
 const hasValue = (trial) => typeof trial.value === "number";
+const canWin = (trial) => trial.place !== undefined && !trial.excluded;
 const isBetter = (goal, a, b) => (goal === "minimize" ? a < b : a > b);
 
 /** The trials that have a colour, with that colour: the ticked ones, or else the best. */
-function colours({ objective, trials }) {
+function colours({ trials }) {
   const chosen = chosenIds();
   const ticked = trials.filter((trial) => chosen.includes(trial.id)).sort((a, b) => chosen.indexOf(a.id) - chosen.indexOf(b.id));
-  const sign = objective.goal === "minimize" ? 1 : -1;
-  const ranked = trials.filter((trial) => hasValue(trial) && trial.feasible !== false).sort((a, b) => sign * (a.value - b.value));
+  const ranked = trials.filter(canWin).sort((a, b) => a.place - b.place);
   const found = ticked.length > 0 ? ticked : (ranked.length > 0 ? ranked : trials).slice(0, COLOURS);
   return new Map(found.map((trial, index) => [trial.number, colour(index)]));
 }
@@ -45,7 +45,7 @@ function points(name, trials, x, y, more) {
 }
 
 function bestChart({ objective, trials }, settings) {
-  const done = trials.filter((trial) => hasValue(trial) && trial.feasible !== false);
+  const done = trials.filter(canWin);
   let best = done[0]?.value;
   const y = done.map((trial) => (best = isBetter(objective.goal, trial.value, best) ? trial.value : best));
   const all = points(
@@ -131,10 +131,28 @@ function importanceCard({ parameters, refusal }) {
   return card("Importance of parameters", refusal ? empty(refusal) : grid("Importance", columns, parameters));
 }
 
-function reasonOf({ reason, extra_training: extra }) {
-  if (!extra) return reason;
-  const mark = `trained longer after a restart: ${extra.trained} ${extra.unit}s instead of ${extra.expected}`;
-  return reason ? `${mark}; ${reason}` : mark;
+function reasonOf({ reason, excluded, extra_training: extra }) {
+  const mark = extra && `trained longer after a restart: ${extra.trained} ${extra.unit}s instead of ${extra.expected}`;
+  return [excluded, mark, reason].filter(Boolean).join("; ");
+}
+
+/** Returns the position of a trial in the table: its place, or right after the trial that it repeats. */
+function positions(trials) {
+  const places = new Map(trials.map((trial) => [trial.trial, trial.place]));
+  for (const { repeats, place } of trials) if (repeats && place) places.set(repeats, place + 0.25);
+  return ({ place, trial, repeats }) => place ?? (repeats ? places.get(repeats) + 0.5 : places.get(trial));
+}
+
+/** The columns of the further objectives, and of the results of `search.confirm`. */
+function resultColumns({ objectives = [], trials }) {
+  const [, ...further] = objectives;
+  const isConfirmed = trials.some((trial) => trial.confirmed);
+  return [
+    ...further.map(({ metric, goal }, at) => ({ name: metric, get: (trial) => trial.values?.[at + 1], descends: goal === "maximize" })),
+    further.length > 0 && { name: "Pareto front", get: (trial) => (trial.pareto ? "yes" : undefined) },
+    isConfirmed && { name: "Mean of seeds", get: (trial) => trial.confirmed?.mean },
+    isConfirmed && { name: "95 % interval", get: (trial) => trial.confirmed?.interval?.map(number).join(" to ") },
+  ].filter(Boolean);
 }
 
 function trialsCard(sweep, names, coloured, valueName) {
@@ -146,8 +164,10 @@ function trialsCard(sweep, names, coloured, valueName) {
   const columns = [
     tickColumn(),
     { name: "Trial", class: "name", get: (trial) => trial.number, show: name },
+    { name: "Place", class: "number", get: positions(sweep.trials), show: (trial) => trial.place ?? "" },
     { name: "State", get: (trial) => trial.state, show: (trial) => badge(trial.state) },
     { id: "value", name: metric ? valueName : "Value", get: (trial) => trial.value, descends: goal === "maximize" },
+    ...resultColumns(sweep),
     { name: countsSteps ? "Steps" : "Epochs", get: (trial) => (countsSteps ? trial.steps : trial.epochs), descends: true },
     ...names.map((one) => ({ id: `params.${one}`, name: one, class: "params", get: (trial) => trial.parameters[one] })),
     { name: "Worker", get: (trial) => trial.worker },
@@ -155,7 +175,7 @@ function trialsCard(sweep, names, coloured, valueName) {
   ];
   const chosen = chosenIds();
   const options = {
-    sort: goal === "maximize" ? "-value" : "value",
+    sort: "Place",
     key: (trial) => trial.number,
     isChosen: (trial) => chosen.includes(trial.id),
   };
@@ -185,7 +205,7 @@ function summaryTiles(sweep, row) {
     .filter(([, n]) => n > 0)
     .map(([state, n]) => `${n} ${state}`);
   return tiles([
-    best && [`Best ${objectiveTitle(objective)}`, number(best.value), trialLink(best.trial)],
+    best && [`Best ${objectiveTitle(objective)}`, number(best.value), [trialLink(best.trial), best.confirmed && `, mean of ${best.confirmed.seeds} seeds`]],
     ["On the test rows", number(Object.entries(best?.test ?? {}).find(([key]) => stem(key) === stem(objective.metric))?.[1])],
     ["Trials", progress(row), states.join(", ")],
     ["Duration", duration(sweep.seconds), ["started ", when(sweep.started)]],
@@ -204,6 +224,7 @@ function aboutCard({ best, experiment, origin, tags }) {
     "Best parameters and origin",
     facts([
       ...Object.entries(best?.parameters ?? {}).map(([name, value]) => [name, text(value)]),
+      ["Not as asked for", best?.caveats?.join("; ")],
       ["Experiment", experiment],
       ["Commit", origin?.git && `${origin.git.commit}${origin.git.dirty ? " with changes" : ""}`],
       ["Submitted with", origin?.version && `bonfire ${origin.version}`],

@@ -29,7 +29,7 @@ import { provenanceView, readProvenance } from "./provenance.js";
 import { call, escaped, orNull } from "./requests.js";
 import { childrenCard, compareLink, readRelated, relatedCards } from "./run.js";
 import { readRun, runId } from "./runs.js";
-import { isSystem } from "./series.js";
+import { isSystem, stem } from "./series.js";
 import { table } from "./table.js";
 
 /** The page opens with so many lines from the end of each attempt. */
@@ -43,6 +43,12 @@ const CHECKPOINT_COLUMNS = [
   { name: "Value", get: (one) => one.value },
   { name: "Size", class: "number", get: (one) => one.bytes, show: (one) => bytes(one.bytes) },
   { name: "Saved", get: (one) => one.written, show: (one) => when(one.written) },
+];
+
+const STAGE_COLUMNS = [
+  { name: "From step", get: (one) => one.from_step },
+  { name: "Planned epochs", get: (one) => one.epochs },
+  { name: "Parameters", class: "prose", get: (one) => Object.entries(one.parameters).map(([name, value]) => `${name}=${text(value)}`).join(", ") },
 ];
 
 const ATTEMPT_COLUMNS = [
@@ -159,6 +165,10 @@ export function trialPage(sweepName, wanted) {
       ["Experiment", related && experimentLink(related.run.experiment, related.experiment.name)],
       ["Dataset", dataset && link(`/datasets/${escaped(`${dataset}@${trial.dataset}`)}`, dataset)],
       ["Forked from", trial.parent && trialLink(trial.parent.split("@")[0], trial.parent)],
+      ["Forks", trial.forks?.map((fork) => h("div", {}, trialLink(fork)))],
+      ["Cannot win", trial.excluded],
+      ["Best checkpoint", trial.best_checkpoint],
+      ["Not as asked for", trial.as_best?.caveats?.join("; ")],
       ["Repeats", sweep.tags.repeat_of && trialLink(sweep.tags.repeat_of)],
       ["Registered as", versions?.length > 0 && versions],
       ["Exact", !trial.exact && "no: the hardware, the version, the virtual shards or the rows changed after it began, or its weights differed between workers or after a restart"],
@@ -175,9 +185,12 @@ export function trialPage(sweepName, wanted) {
     const main = [
       tiles([
         [`${kind} ${metric || "value"}`, number(trial.value), sweep.best?.trial === trial.trial && "best of the sweep"],
+        trial.confirmed && ["Mean of seeds", number(trial.confirmed.mean), trial.confirmed.interval?.map(number).join(" to ")],
+        ["On the test rows", number(Object.entries(trial.as_best?.test ?? {}).find(([key]) => stem(key) === stem(metric))?.[1])],
         lengthTile(trial, curves),
       ]),
-      metricsView([{ curves }], { objective: metric }),
+      metricsView([{ curves, stages: trial.stages, tags: related?.run.tags }], { objective: metric }),
+      trial.stages?.length > 1 && card("Stages", table("Stages", STAGE_COLUMNS, trial.stages)),
       related && childrenCard(related),
       logCard(lines),
       trial.artifacts.length > 0 && fileCards(trial.artifacts),

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use bonfire_domain::cluster::{Cluster, Sweep, SweepState, Trial};
-use bonfire_domain::view::value_name;
+use bonfire_domain::cluster::{Cluster, Standing, Sweep, SweepState, Trial};
+use bonfire_domain::view::{self, BestDocument, value_name};
 use bonfire_domain::{Digest, WallMs};
 use bonfire_records::{Metric, OWNER_TAG, Pair, RunData};
 
 use super::names;
 use crate::config::CoordinatorConfig;
-use crate::tracking::trial_runs::trial_run;
+use crate::tracking::trial_runs::{EXCLUDED_TAG, PAUSES_TAG, trial_run};
 
 /// The tag by which the runs of a sweep are found again. Names of sweeps are unique only within one
 /// fleet, and only until a sweep is deleted.
@@ -22,6 +22,8 @@ pub(super) const PARENT_KEY: &str = "sweep";
 pub(super) const STATE_TAG: &str = "bonfire.state";
 /// The tag with the value by which a trial is ranked.
 pub(super) const VALUE_TAG: &str = "bonfire.value";
+/// The tag with the further results of a winner.
+pub(super) const RESULTS_TAG: &str = "bonfire.results";
 pub(super) const NOTE_TAG: &str = "mlflow.note.content";
 
 /// A run. All names and texts are in the form that the server accepts.
@@ -42,6 +44,8 @@ pub(super) struct RunDescription {
     /// The value by which the trial is ranked, such as `best valid.loss`. MLflow's tables show the
     /// last value of each curve, so the ranking needs a metric of its own.
     pub(super) result: Option<Metric>,
+    /// For a sweep that has ended, and for its winner.
+    pub(super) further_results: Vec<Metric>,
     /// The numbers of the trial's overruled attempts, separated by spaces.
     pub(super) overruled: String,
 }
@@ -192,12 +196,40 @@ impl RunDescription {
         });
     }
 
-    fn tag_best_checkpoint(&mut self, sweep: &Sweep, number: Option<u32>) {
-        let checkpoint = number.and_then(|number| {
-            let step = sweep.best_checkpoint(number)?;
-            Some(format!("{}@{step}", sweep.label_of(number)))
+    /// Adds the confirmed mean and the results on the test rows.
+    fn set_further_results(&mut self, best: Option<&BestDocument>) {
+        let results = best.map(BestDocument::further_results).unwrap_or_default();
+        let texts = results
+            .iter()
+            .map(|(name, value)| format!("{name} {value}"));
+        self.tag(RESULTS_TAG, &texts.collect::<Vec<_>>().join(", "));
+
+        let time = self.ended.unwrap_or(self.started);
+        let metric = |(name, value): (String, f64)| Metric {
+            key: names::name(&name),
+            value,
+            time,
+            ..Metric::default()
+        };
+        self.further_results = results.into_iter().map(metric).collect();
+    }
+
+    /// Adds the best checkpoint of a trial, and the settings that the trial has not obeyed.
+    fn tag_trial(&mut self, sweep: &Sweep, standing: Option<&Standing>) {
+        let checkpoint = standing.and_then(|standing| {
+            Some(format!(
+                "{}@{}",
+                sweep.label_of(standing.number),
+                standing.checkpoint?
+            ))
         });
         self.tag("bonfire.best_checkpoint", &checkpoint.unwrap_or_default());
+
+        let caveats = standing.iter().flat_map(|one| sweep.caveats(one.number));
+        let caveats: Vec<_> = caveats
+            .map(|one| format!("{}: {}", one.topic, one.text))
+            .collect();
+        self.tag("bonfire.caveats", &caveats.join("\n"));
     }
 
     pub(super) fn of_sweep(cluster: &Cluster, sweep: &Sweep, links: &Links) -> RunDescription {
@@ -241,21 +273,28 @@ impl RunDescription {
         let best_number = best.map(|(_, number)| number);
         let best_name = best_number.map(|number| sweep.label_of(number));
         run.tag("bonfire.best_trial", &best_name.unwrap_or_default());
-        run.tag_best_checkpoint(sweep, best_number);
+        let best_trial = best_number.and_then(|number| sweep.trial(number));
+        run.tag_trial(
+            sweep,
+            best_trial.map(|trial| sweep.standing(&trial)).as_ref(),
+        );
         if sweep.state.is_terminal() {
             run.ended = sweep.ended.map(milliseconds);
             run.set_result(sweep, best.map(|(value, _)| value), run.ended);
+            run.set_further_results(view::best(sweep).as_ref());
         }
         run
     }
 
     /// - `logged`: what the trial's program has logged through MLflow's client, and the tags that
     ///   users have added.
+    /// - `place`: set for the first trials of a sweep that has ended.
     pub(super) fn of_trial(
         cluster: &Cluster,
         sweep: &Sweep,
         trial: &Trial,
         logged: &RunData,
+        place: Option<u32>,
         links: &Links,
     ) -> RunDescription {
         let own = trial_run(sweep, trial, Vec::new());
@@ -278,12 +317,20 @@ impl RunDescription {
         for tag in &logged.tags {
             run.add_user_tag(&tag.key, &tag.value);
         }
-        for tag in &own.tags {
+        run.tag(EXCLUDED_TAG, "");
+        for tag in own.tags.iter().filter(|tag| tag.key != PAUSES_TAG) {
             run.tag(&tag.key, &tag.value);
         }
         run.tag("bonfire.trial", &own.trial);
         run.tag(STATE_TAG, &own.state);
-        run.tag_best_checkpoint(sweep, Some(trial.number));
+        let standing = sweep.standing(trial);
+        run.tag_trial(sweep, Some(&standing));
+        run.tag(
+            "bonfire.place",
+            &place.map(|place| place.to_string()).unwrap_or_default(),
+        );
+        let best = (place == Some(1)).then(|| view::best(sweep)).flatten();
+        run.set_further_results(best.as_ref());
 
         // While an attempt runs, the value still changes.
         let last_end = trial
@@ -291,7 +338,9 @@ impl RunDescription {
             .last()
             .and_then(|attempt| attempt.ended.as_ref());
         if let Some((at, _)) = last_end {
-            run.set_result(sweep, sweep.value_of(trial), Some(milliseconds(*at)));
+            // A table that is sorted by this metric must not begin with a trial that cannot win.
+            let value = standing.value.filter(|_| standing.exclusion.is_none());
+            run.set_result(sweep, value, Some(milliseconds(*at)));
         }
         run
     }

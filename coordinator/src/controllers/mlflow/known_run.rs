@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use bonfire_records::Pair;
 
 use super::bodies::{Batch, RemoteRun};
-use super::description::{RunDescription, VALUE_TAG};
+use super::description::{RESULTS_TAG, RunDescription, VALUE_TAG};
 use super::names;
 use super::values::{CURSOR_TAG, Cursor};
 
@@ -136,6 +136,9 @@ impl KnownRun {
             // The tag shows that the result has arrived, so both are in one batch.
             if entry.key == VALUE_TAG {
                 batch.metrics.extend(wanted.result.clone());
+            }
+            if entry.key == RESULTS_TAG {
+                batch.metrics.extend(wanted.further_results.clone());
             }
             batch.tags.push(entry);
         }

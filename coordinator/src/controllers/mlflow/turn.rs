@@ -243,7 +243,7 @@ impl Turn<'_> {
                 let id = sweep.id_of(next.number);
                 let fingerprint = next.fingerprint;
                 sending.spawn(async move {
-                    let result = target.send_trial(id, &mut run).await;
+                    let result = target.send_trial(id, fingerprint.place, &mut run).await;
                     (id.number, fingerprint, key, run, result)
                 });
             }

@@ -59,7 +59,7 @@ impl Equality {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Copies {
     /// Fingerprints of the training rows, sorted.
     training: Vec<u64>,
@@ -92,8 +92,13 @@ impl Copies {
     pub fn add(&mut self, fingerprints: impl IntoIterator<Item = u64>) {
         for row in fingerprints {
             self.rows += 1;
-            self.known += u64::from(self.training.binary_search(&row).is_ok());
+            self.known += u64::from(self.is_known(row));
         }
+    }
+
+    /// Whether a training row has this fingerprint.
+    pub fn is_known(&self, row: u64) -> bool {
+        self.training.binary_search(&row).is_ok()
     }
 
     /// The number of copies and of all added rows, unless chance explains them.

@@ -1,8 +1,6 @@
 //! Notes on what the result of a search will mean: columns that give the label away, copies of
 //! training rows, labels that look like several, the baseline, and dates.
 
-use std::path::Path;
-
 use bonfire_data::RowSample;
 use bonfire_domain::admission;
 use bonfire_domain::classes::Positive;
@@ -27,7 +25,6 @@ const NAMED_MAX: usize = 10;
 /// The notes for a spec and a dataset in the fleet.
 ///
 /// - `spec`: as the user has written it.
-/// - `valid`: the version of `data.valid`.
 ///
 /// # Errors
 /// The files of the dataset cannot be read.
@@ -35,15 +32,13 @@ pub async fn of_dataset(
     client: &Client,
     spec: &Spec,
     dataset: &DatasetManifest,
-    valid: Option<&DatasetManifest>,
 ) -> Result<Vec<String>, Error> {
     let completed = admission::completed(spec, &dataset.columns, dataset.rows);
     if spec.program.is_some() {
         return Ok(Vec::new());
     }
     let (folder, _lock) = client.scratch()?;
-    let copies = copies_note(client, &completed, dataset, valid, folder.path()).await;
-    let mut notes: Vec<String> = copies.into_iter().collect();
+    let mut notes = Vec::new();
     let Some((data, label)) = labelled(&completed) else {
         return Ok(notes);
     };
@@ -77,15 +72,21 @@ fn part_of(dataset: &DatasetManifest, bytes: u64) -> DatasetManifest {
     }
 }
 
-/// A note if validation rows are copies of training rows. If the rows cannot be divided, the trials
-/// say why.
-async fn copies_note(
+/// Looks for validation rows that are copies of training rows, and makes a random split keep them
+/// together. Returns a note if there are some. If the rows cannot be divided, the trials say why.
+///
+/// - `spec`: with the settings that depend on the data.
+/// - `valid`: the version of `data.valid`.
+pub async fn keep_copies_together(
     client: &Client,
-    spec: &Spec,
+    spec: &mut Spec,
     dataset: &DatasetManifest,
     valid: Option<&DatasetManifest>,
-    folder: &Path,
 ) -> Option<String> {
+    if spec.program.is_some() {
+        return None;
+    }
+    let (folder, _lock) = client.scratch().ok()?;
     let equality = Equality::of(spec, dataset);
     // In one dataset, such rows repeat as often across the split as among the training rows.
     if equality == Equality::Common && valid.is_none() {
@@ -97,7 +98,7 @@ async fn copies_note(
     };
     let part = part_of(dataset, bytes);
     let valid_part = valid.map(|valid| part_of(valid, bytes));
-    let found = copies::fingerprints(client, spec, &part, valid_part.as_ref(), folder)
+    let found = copies::fingerprints(client, spec, &part, valid_part.as_ref(), folder.path())
         .await
         .ok()?;
     let mut copies = Copies::new(found.training, equality);
@@ -108,9 +109,16 @@ async fn copies_note(
     } else {
         "in a part of the data, "
     };
+    // A checkpoint continues with the split that it began with.
+    if spec.has_random_split() && spec.continuation.checkpoint.is_none() {
+        spec.data.as_mut()?.split.copies_together = true;
+        return Some(format!(
+            "{within}{known} of {rows} validation rows would be copies of training rows, so the split keeps equal rows together"
+        ));
+    }
     let advice = match valid {
         Some(_) => "remove them from data.dataset or data.valid",
-        None => "remove repeated rows, or keep them together with data.split.by: group",
+        None => "remove repeated rows",
     };
     Some(format!(
         "{within}{known} of {rows} validation rows are copies of training rows, so the results will be too good: {advice}"

@@ -239,6 +239,9 @@ mod tests {
         let best = BestDocument {
             test: BTreeMap::new(),
             no_weights: None,
+            checkpoint: None,
+            confirmed: None,
+            caveats: Vec::new(),
             trial: "a-1/7".into(),
             value: 0.5,
             parameters: BTreeMap::new(),

@@ -127,16 +127,20 @@ pub async fn prepare(
 
     let data = KnownData::of(&manifest, valid_manifest.as_ref());
     let workers = workers(client, &spec, own_class).await?;
-    let admitted = admit_file(file, &spec, Some(data), &workers)?;
+    let mut admitted = admit_file(file, &spec, Some(data), &workers)?;
+    let valid_manifest = valid_manifest.as_ref();
+    let copies =
+        findings::keep_copies_together(client, &mut admitted.spec, &manifest, valid_manifest).await;
 
     // If the rows are damaged, the trials say so, with the remedy.
-    let found = findings::of_dataset(client, &spec, &manifest, valid_manifest.as_ref()).await;
-    let mut findings = found.unwrap_or_else(|failure| {
+    let found = findings::of_dataset(client, &spec, &manifest).await;
+    let mut findings: Vec<String> = copies.into_iter().collect();
+    findings.extend(found.unwrap_or_else(|failure| {
         vec![format!(
             "the columns were not checked against the label: {}",
             failure.text
         )]
-    });
+    }));
     findings.extend(findings::of_earlier_sweeps(client, &admitted.spec).await);
 
     Ok(Submission {

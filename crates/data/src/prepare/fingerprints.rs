@@ -20,6 +20,8 @@ pub struct Fingerprints {
     pub training: Vec<u64>,
     pub validation: Vec<u64>,
     pub test: Vec<u64>,
+    /// For each row of the main dataset, in its order. `None` for a row that is not usable.
+    pub by_row: Vec<Option<u64>>,
 }
 
 /// Divides the rows as [`super::prepare`] does, and hashes the image or the text of each, or else
@@ -34,6 +36,11 @@ pub fn fingerprints(
     preparation: &Preparation,
     blob: BlobPath<'_>,
 ) -> Result<Fingerprints, DataError> {
+    // The layout of a warm start's source is not among the blobs.
+    let preparation = &Preparation {
+        source: None,
+        ..preparation.clone()
+    };
     let job = PrepareRequest {
         dataset,
         preparation,
@@ -53,7 +60,7 @@ pub fn fingerprints(
         return Ok(Fingerprints {
             training: lines(dataset)?,
             validation: valid.map(lines).transpose()?.unwrap_or_default(),
-            test: Vec::new(),
+            ..Fingerprints::default()
         });
     }
 
@@ -61,17 +68,16 @@ pub fn fingerprints(
     let (label, splitter) = count(&job, &selection, &input, label_column, &mut |_| true)?;
     let mut found = Fingerprints::default();
     let mut add = |job: &PrepareRequest<'_>, selection: &Selection, mut splitter: Splitter| {
-        let mut hashed = selection.features.clone();
-        // Another dataset may have the same columns in another order.
-        hashed.sort_by_key(|position| &job.dataset.columns[selection.columns[*position]].name);
-        hashed.extend(matches!(input, InputColumns::Table(_)).then_some(selection.label));
+        let hashed = hashed_columns(job, selection, &input);
         scan(job, selection, 0, &mut |_| true, |first, values, rows| {
             for row in 0..rows {
                 if !selection.is_used(job, values, first, row)? {
+                    found.by_row.push(None);
                     continue;
                 }
                 let class = label.class(&values[selection.label], row).unwrap_or(0);
                 let hash = of_row(hashed.iter().map(|column| &values[*column]), row);
+                found.by_row.push(Some(hash));
                 match splitter.next(class, selection.split.map(|at| &values[at]), row) {
                     RowPart::Train => found.training.push(hash),
                     RowPart::Valid => found.validation.push(hash),
@@ -100,7 +106,21 @@ pub fn fingerprints(
         add(&job, &selection, Splitter::All(part))?;
     }
 
+    found.by_row.truncate(dataset.rows as usize);
     Ok(found)
+}
+
+/// The positions in the selection of the columns that make up a row's hash.
+pub(super) fn hashed_columns(
+    job: &PrepareRequest<'_>,
+    selection: &Selection,
+    input: &InputColumns,
+) -> Vec<usize> {
+    let mut hashed = selection.features.clone();
+    // Another dataset may have the same columns in another order.
+    hashed.sort_by_key(|position| &job.dataset.columns[selection.columns[*position]].name);
+    hashed.extend(matches!(input, InputColumns::Table(_)).then_some(selection.label));
+    hashed
 }
 
 fn lines(

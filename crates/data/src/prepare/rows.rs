@@ -15,7 +15,7 @@ use super::selection::{Selection, scan};
 use super::split::{RowPart, Splitter};
 use super::value_map::ValueMap;
 use super::write::Writer;
-use super::{PrepareRequest, groups, images, strata};
+use super::{PrepareRequest, groups, images, listed, strata};
 use crate::blob::OutputDir;
 use crate::block::Values;
 use crate::error::DataError;
@@ -182,7 +182,7 @@ pub(super) fn prepare(
 }
 
 /// The layout of the model from which a warm start takes its weights.
-fn read_source(job: &PrepareRequest<'_>) -> Result<Option<ModelLayout>, DataError> {
+pub(super) fn read_source(job: &PrepareRequest<'_>) -> Result<Option<ModelLayout>, DataError> {
     let Some(blob) = job.preparation.source else {
         return Ok(None);
     };
@@ -276,13 +276,13 @@ pub(super) fn count(
     let splitter = match &split.column {
         Some(column) if selection.split.is_some() => {
             let mut parts = groups::parts(by_group, split, job.preparation.fold, column)?;
-            if split.stratify {
+            if split.is_stratified() {
                 strata::stratify(job, scanned, &label, &mut parts, progress)?;
             }
             Splitter::Groups(parts.into())
         }
         _ if split.by == SplitBy::None => Splitter::All(RowPart::Train),
-        _ => Splitter::of_rows(split, job.preparation.fold, &label.rows(), label.is_class()),
+        _ => listed::splitter(job, &label, progress)?,
     };
     Ok((label, splitter))
 }

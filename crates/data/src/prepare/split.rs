@@ -29,6 +29,8 @@ pub(super) enum Splitter {
     },
     /// Rows with the same value in a column get the same part.
     Groups(Arc<ValueMap<RowPart>>),
+    /// The part of each row, and the number of rows that were assigned.
+    Listed(Arc<[RowPart]>, usize),
     /// All rows are in one part.
     All(RowPart),
 }
@@ -94,6 +96,11 @@ impl Splitter {
                 let part = group.and_then(|group| parts.get(group, row));
                 part.unwrap_or(RowPart::Unused)
             }
+            Splitter::Listed(parts, assigned) => {
+                let part = parts.get(*assigned).copied();
+                *assigned += 1;
+                part.unwrap_or(RowPart::Unused)
+            }
             Splitter::All(part) => *part,
         }
     }
@@ -137,7 +144,8 @@ mod tests {
             valid,
             test,
             folds: 0,
-            stratify: false,
+            stratify: None,
+            copies_together: false,
             seed,
             by: SplitBy::Row,
             column: None,

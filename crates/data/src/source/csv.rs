@@ -57,8 +57,10 @@ pub(super) struct CsvRows {
     lines_before: u64,
     /// Number of the current row, from 1.
     row: u64,
-    /// The line of the last row so far, if it begins with a word such as `Total`.
-    total_line: Option<u64>,
+    /// Whether a row has begun with a word such as `Total`. In later rows, that is a category.
+    has_met_total: bool,
+    /// The records that were read to see whether another row follows.
+    ahead: VecDeque<ByteRecord>,
     log: ImportLog,
 }
 
@@ -175,7 +177,8 @@ impl CsvRows {
             has_row: false,
             lines_before,
             row: 0,
-            total_line: None,
+            has_met_total: false,
+            ahead: VecDeque::new(),
             log: log.clone(),
         })
     }
@@ -189,20 +192,46 @@ impl CsvRows {
     /// at the end.
     fn advance(&mut self) -> Result<bool, DataError> {
         while !self.has_row {
-            let read = self.reader.read_byte_record(&mut self.record);
-            if !read.map_err(|e| read_error(&self.path, e))? {
+            if let Some(record) = self.ahead.pop_front() {
+                self.record = record;
+            } else if !read_record(&mut self.reader, &mut self.record, &self.path)? {
                 return Ok(false);
             }
-            self.reader.get_mut().next_row();
-            let is_blank = |cell: &[u8]| cell.trim_ascii().is_empty();
             // If there is only one column, an empty cell is a missing value.
             if self.headings.len() > 1 && self.record.iter().all(is_blank) {
                 // A row such as `,,` may count as data, a blank line does not.
                 if self.record.len() > 1 {
                     self.empty_lines.push_back(self.line());
                 }
+            } else if self.is_row_of_totals()? {
+                self.log.note(Notice::source(format!(
+                    "the last row (line {}) is left out, because it has totals",
+                    self.line()
+                )));
             } else {
                 self.has_row = true;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether the current row is the last one, and the only one that begins with a word such as
+    /// `Total`.
+    fn is_row_of_totals(&mut self) -> Result<bool, DataError> {
+        let first = self.record.get(0).unwrap_or_default().trim_ascii();
+        let is_word = |word: &&str| first.eq_ignore_ascii_case(word.as_bytes());
+        if !TOTALS.iter().any(is_word)
+            || std::mem::replace(&mut self.has_met_total, true)
+            || self.row < 2
+        {
+            return Ok(false);
+        }
+
+        let mut next = ByteRecord::new();
+        while read_record(&mut self.reader, &mut next, &self.path)? {
+            self.ahead.push_back(next.clone());
+            if !next.iter().all(is_blank) {
+                return Ok(false);
             }
         }
         Ok(true)
@@ -358,11 +387,6 @@ impl RowReader for CsvRows {
             }
             self.check_end();
             self.append_row(&mut cells)?;
-            let first = self.record.get(0).unwrap_or_default().trim_ascii();
-            let is_total = TOTALS
-                .iter()
-                .any(|word| first.eq_ignore_ascii_case(word.as_bytes()));
-            self.total_line = is_total.then(|| self.line());
             positions.push((self.line(), self.row));
         }
 
@@ -370,15 +394,21 @@ impl RowReader for CsvRows {
         let content = RawRows::Columns(columns.collect());
         Ok(RawChunk::with_lines(&self.path, positions, content))
     }
+}
 
-    fn close(&mut self) -> Result<(), DataError> {
-        if let Some(line) = self.total_line {
-            self.log.note(Notice::source(format!(
-                "the last row (line {line}) is read as data; if it is a total, remove it"
-            )));
-        }
-        Ok(())
-    }
+/// Returns false at the end of the file.
+fn read_record(
+    reader: &mut Parser,
+    record: &mut ByteRecord,
+    path: &Path,
+) -> Result<bool, DataError> {
+    let read = reader.read_byte_record(record);
+    reader.get_mut().next_row();
+    read.map_err(|e| read_error(path, e))
+}
+
+fn is_blank(cell: &[u8]) -> bool {
+    cell.trim_ascii().is_empty()
 }
 
 fn read_error(path: &Path, error: csv::Error) -> DataError {

@@ -84,6 +84,9 @@ pub fn plan(
     at: WallMs,
 ) -> Result<ChangePlan, PlanError> {
     let stored = Arc::clone(&find(&cluster, id)?.spec);
+    let before = (steps.len() > 1)
+        .then(|| cluster.sweep(id).cloned())
+        .flatten();
 
     let mut first: Option<ChangePlan> = None;
     for step in steps {
@@ -102,6 +105,10 @@ pub fn plan(
         }
     }
 
+    // One step may raise the epochs, and a later one add the rivals.
+    if let Some(before) = before {
+        check_fair_extension(&before, &find(&cluster, id)?.spec)?;
+    }
     Ok(first.unwrap_or_default())
 }
 
@@ -117,6 +124,41 @@ pub fn try_command(copy: &mut Cluster, command: Command) -> Result<(), Refusal> 
         }
     }
     Ok(())
+}
+
+/// Refuses more epochs for a search whose trials have followed a schedule for fewer. Its winner
+/// would not be that of a fresh search.
+fn check_fair_extension(sweep: &Sweep, raised: &Spec) -> Result<(), PlanError> {
+    let mut searched = raised
+        .search
+        .iter()
+        .flat_map(|search| search.space.parameters());
+    let has_rivals = sweep.next > 1
+        || searched
+            .clone()
+            .any(|one| one.range.values().is_none_or(|values| values.len() > 1));
+    let has_schedule = raised.schedule_depends_on_epochs()
+        || (raised.trains_network() && searched.any(|one| one.name.starts_with("schedule.")));
+    let has_trained = || {
+        sweep
+            .trials()
+            .iter()
+            .any(|trial| !trial.checkpoints.is_empty())
+    };
+
+    let epochs = raised.train.epochs;
+    if epochs == sweep.spec.train.epochs || !has_rivals || !has_schedule || !has_trained() {
+        return Ok(());
+    }
+    let problem = format!(
+        "its trials have had a learning rate schedule for {} epochs, so their ranking after {epochs} would not be that of a new search. \
+         Start one with bonfire run SPEC, without --resume; or train the winner on with bonfire trial resume best --epochs {epochs}",
+        sweep.spec.train.epochs
+    );
+    Err(PlanError::Refused {
+        refusal: Refusal::NotExtended { problem },
+        is_edit: false,
+    })
 }
 
 fn find(cluster: &Cluster, id: SweepId) -> Result<&Sweep, PlanError> {
@@ -170,6 +212,7 @@ fn plan_step(
             if let SweepAction::Extend { limits } = action
                 && let Ok(raised) = limits.raise(&sweep.spec)
             {
+                check_fair_extension(sweep, &raised)?;
                 plan.specs.push((stored.clone(), raised));
             }
             Some(Command::ControlSweep {

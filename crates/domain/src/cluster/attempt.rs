@@ -436,6 +436,7 @@ impl Cluster {
         if sweep.state == SweepState::Running
             && let Some(reason) = sweep
                 .misspelt_objective(id.number)
+                .or_else(|| sweep.incomparable_values(id.number))
                 .or_else(|| limit?.failed_reason(failed, finished))
         {
             return self.stop_sweep(id.sweep, StopRequest::Limit, true, reason, at);

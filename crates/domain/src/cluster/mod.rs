@@ -36,6 +36,7 @@ pub use pipeline::succession::HoldEnd;
 pub(crate) use search::events::trial_events;
 pub use search::imported_trials::{EarlierSweep, SOURCE_TRIALS_MAX};
 pub use search::population::Move;
+pub use search::standing::{Exclusion, Ranking, Standing};
 pub use storage::artifacts::{
     ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX, Artifact, check_artifact_name,
 };
@@ -56,6 +57,7 @@ pub use sweep::edit::{PlannedEdit, plan_edit};
 pub use sweep::packages::PACKAGES_MAX;
 pub use sweep::{Sweep, SweepState};
 pub use trial::external::INTERMEDIATE_VALUES_MAX;
+pub use trial::extra_training::{ExtraTraining, TrainingUnit};
 pub(crate) use trial::fork::{check_changes, check_program_parameters};
 pub use trial::metrics::{Metrics, TrialMetrics};
 pub use trial::repeat;
@@ -240,7 +242,8 @@ impl Cluster {
                 first,
                 candidates,
                 repeats,
-            } => self.confirm(sweep, first, candidates, repeats),
+                with_stages,
+            } => self.confirm(sweep, first, candidates, repeats, with_stages),
             Command::StartServer {
                 trial,
                 name,

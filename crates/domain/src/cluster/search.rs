@@ -1,4 +1,5 @@
-//! The state of searches: repeats with other seeds, speculation, populations and imported trials.
+//! The state of searches: the ranking, repeats with other seeds, speculation, populations and
+//! imported trials.
 
 pub(super) mod confirmation;
 pub(super) mod events;
@@ -7,3 +8,4 @@ pub(super) mod pareto_front;
 pub(super) mod population;
 mod replay;
 pub(super) mod speculation;
+pub(super) mod standing;

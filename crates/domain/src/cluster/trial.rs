@@ -4,6 +4,7 @@
 //! value is then the result on one instance, and the trial's value is the mean.
 
 pub(super) mod external;
+pub(super) mod extra_training;
 pub(super) mod fork;
 pub(super) mod history;
 pub(super) mod metrics;
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Attempt, LogIndex, SlotId, WallMs};
 use crate::model::checkpoint::Checkpoint;
-use crate::model::fault::{AttemptEnd, LostCause};
+use crate::model::fault::{AttemptEnd, Failure, LostCause};
 use crate::model::reason::Reason;
 pub use crate::model::trial_values::Observation;
 
@@ -278,6 +279,21 @@ impl Trial {
     pub(crate) fn has_failed(&self) -> bool {
         let ended = self.history.last().and_then(|record| record.ended.as_ref());
         ended.is_some_and(|(_, end)| matches!(end, AttemptEnd::Failed { .. }))
+    }
+
+    /// Why the trial's values cannot be compared with those of other trials, if its worker has
+    /// found that.
+    pub(crate) fn incomparable_reason(&self) -> Option<&str> {
+        match self.history.last()?.ended.as_ref()? {
+            (
+                _,
+                AttemptEnd::Failed {
+                    failure: Failure::Incomparable,
+                    detail,
+                },
+            ) => Some(detail),
+            _ => None,
+        }
     }
 
     /// Whether a member of a running trial's attempt has failed or was lost, so that the other

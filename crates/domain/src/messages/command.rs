@@ -212,6 +212,10 @@ pub enum Command {
         /// The trials that are compared.
         candidates: Vec<u32>,
         repeats: Vec<Repeat>,
+        /// Whether a repeat trains as its candidate did, with its own seed also if the seed was
+        /// searched. Otherwise it only gets the candidate's last parameters.
+        #[serde(default)]
+        with_stages: bool,
     },
     /// Adds a server to a deployment, as `trial`. There are two valid cases; any other is refused:
     ///

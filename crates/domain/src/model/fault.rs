@@ -90,6 +90,9 @@ pub enum Failure {
     /// [`Command::Evict`](crate::messages::command::Command::Evict).
     #[error("the cluster ended its job")]
     Evicted,
+    /// The values of the user's program would choose a wrong winner, so its search ends.
+    #[error("its values cannot be compared")]
+    Incomparable,
 }
 
 impl Failure {
@@ -99,7 +102,8 @@ impl Failure {
             Failure::Unusable
             | Failure::NonFinite { .. }
             | Failure::ReportedByClient
-            | Failure::NoObjective => Fault {
+            | Failure::NoObjective
+            | Failure::Incomparable => Fault {
                 blame: Blame::User,
                 retry: Retry::Never,
             },

@@ -42,7 +42,7 @@ pub fn run_parameters(sweep: &Sweep, trial: &Trial) -> Vec<(String, String)> {
 }
 
 /// The parameters of a trial. A built-in model also has the other settings with which it trains, by
-/// their keys in the spec, and `parent` if it has started from other weights.
+/// their keys in the spec. A trial that has started from other weights has `parent`.
 pub(super) fn hyperparameters(sweep: &Sweep, trial: &Trial) -> BTreeMap<String, Value> {
     let mut all = BTreeMap::new();
     // An invalid combination of parameters gives no spec. Such a trial never trains.
@@ -52,9 +52,9 @@ pub(super) fn hyperparameters(sweep: &Sweep, trial: &Trial) -> BTreeMap<String, 
             .with_parameters(&trial.parameters)
     {
         all = settings(&spec);
-        if let Some(parent) = parent(sweep, trial) {
-            all.insert("parent".to_owned(), parent.into());
-        }
+    }
+    if let Some(parent) = parent(sweep, trial) {
+        all.insert("parent".to_owned(), parent.into());
     }
     all.extend(parameters_json(&trial.parameters));
     all

@@ -223,7 +223,8 @@ pub fn provenance(
         trial: sweep.label_of(trial.number),
         results: Facts::from_iter(
             sweep
-                .value_of(trial)
+                .standing(trial)
+                .value
                 .map(|value| (value_name(&sweep.spec), format!("{value:?}"))),
         ),
         parameters: parameters_json(&trial.parameters)

@@ -1,14 +1,11 @@
-//! A trial in a list, and the order of trials.
+//! A trial in a list.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use bonfire_search::Goal;
 use serde::{Deserialize, Serialize};
 
-use super::extra_training::{ExtraTraining, ExtraTrainingMarks};
-use super::{TrialStatus, parameters_json, weights};
-use crate::cluster::{Metrics, Sweep, Trial, TrialMetrics};
+use super::{MeanDocument, TrialStatus, exclusion_text, parameters_json, weights};
+use crate::cluster::{ExtraTraining, Metrics, Ranking, Standing, Sweep, Trial, TrialMetrics};
 use crate::model::training_count::TrainingCount;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -70,9 +67,21 @@ pub struct TrialRow {
     /// attempts that have led to these weights.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trained: Option<TrainingCount>,
-    /// Set if a restart has given the trial more training. Not set in lists of sweeps.
+    /// Set if a restart has given the trial more training.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extra_training: Option<ExtraTraining>,
+    /// The trial's place in the ranking, from 1. Only set if all trials are shown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place: Option<u32>,
+    /// Why the trial cannot win, although it has a value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub excluded: Option<String>,
+    /// The checkpoint with the trial's value, or else its best one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub best_checkpoint: Option<String>,
+    /// Set for the candidates of `search.confirm`, once all repeats have ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed: Option<MeanDocument>,
 }
 
 impl TrialRow {
@@ -85,32 +94,6 @@ impl TrialRow {
     /// The epochs so far, with the fraction of the current epoch if that is known.
     pub fn fractional_epochs(&self) -> f64 {
         self.epochs_trained.unwrap_or(0.0).max(self.epochs as f64)
-    }
-
-    /// Orders two trials, the better one first. The first difference decides:
-    ///
-    /// 1. A trial with a value comes before a trial without one.
-    /// 2. A trial that meets the requirements, or still may, comes before an infeasible trial.
-    ///    Infeasible trials are ordered by violation (Deb et al. 2002).
-    /// 3. With several objectives, the Pareto front comes first.
-    /// 4. The better value comes first, then the lower trial number.
-    pub fn compare(&self, other: &TrialRow, goal: Goal) -> Ordering {
-        let is_infeasible = |row: &TrialRow| row.feasible == Some(false);
-        let violation = |row: &TrialRow| {
-            if is_infeasible(row) {
-                row.violation.unwrap_or(f64::INFINITY)
-            } else {
-                0.0
-            }
-        };
-        let value = |row: &TrialRow| row.value.unwrap_or(f64::NAN);
-        let by_presence = self.value.is_none().cmp(&other.value.is_none());
-        by_presence
-            .then(is_infeasible(self).cmp(&is_infeasible(other)))
-            .then(violation(self).total_cmp(&violation(other)))
-            .then(other.pareto.cmp(&self.pareto))
-            .then_with(|| goal.order(value(self), value(other)))
-            .then(self.number.cmp(&other.number))
     }
 }
 
@@ -149,6 +132,11 @@ pub(super) fn epochs(sweep: &Sweep, trial: &Trial) -> u64 {
 
 /// A trial in a list.
 pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
+    row_with(sweep, trial, &sweep.standing(trial))
+}
+
+fn row_with(sweep: &Sweep, trial: &Trial, standing: &Standing) -> TrialRow {
+    let label = sweep.label_of(trial.number);
     // External trials have no worker.
     let worker = trial.history.last().map(|record| record.worker.clone());
     let metrics = sweep.metrics_of(trial.number);
@@ -158,11 +146,12 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
     TrialRow {
         repeats: repeat.map(|repeat| sweep.label_of(repeat.of)),
         seed: repeat.map(|repeat| repeat.seed),
-        trial: sweep.label_of(trial.number),
+        best_checkpoint: standing.checkpoint.map(|step| format!("{label}@{step}")),
+        trial: label,
         number: trial.number,
         state: trial.state.into(),
         attempts: trial.highest_attempt().0,
-        value: sweep.value_of(trial),
+        value: standing.value,
         epochs: epochs(sweep, trial),
         epochs_trained: None,
         steps: steps(sweep, trial),
@@ -184,11 +173,14 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
         values: values
             .filter(|values| values.iter().all(|value| value.is_finite()))
             .unwrap_or_default(),
-        pareto: None,
+        pareto: standing.is_on_front,
         not_kept: not_kept(sweep, trial),
         checkpoints_dropped: sweep.has_dropped_checkpoints(trial.number),
         trained: sweep.training_count(trial).map(|count| count.total),
-        extra_training: None,
+        extra_training: standing.extra_training,
+        place: standing.place,
+        excluded: exclusion_text(sweep, standing),
+        confirmed: MeanDocument::of(standing),
     }
 }
 
@@ -257,14 +249,12 @@ fn at_rungs(sweep: &Sweep, trial: &Trial) -> Vec<f64> {
     values
 }
 
-/// All trials of a sweep. With several objectives, those on the Pareto front are marked.
+/// All trials of a sweep, by their numbers.
 pub fn trial_rows(sweep: &Sweep) -> Vec<TrialRow> {
-    let front = sweep.pareto_front();
-    let mut marks = ExtraTrainingMarks::new(sweep);
-    let mut row = |trial: &Trial| TrialRow {
-        extra_training: marks.of(trial),
-        pareto: front.as_ref().map(|front| front.contains(&trial.number)),
-        ..trial_row(sweep, trial)
-    };
-    sweep.trials().iter().map(|trial| row(trial)).collect()
+    let trials = sweep.trials();
+    let mut standings = Ranking::new(sweep).of_all(&trials);
+    standings.sort_by_key(|standing| standing.number);
+    let rows = trials.iter().zip(&standings);
+    rows.map(|(trial, standing)| row_with(sweep, trial, standing))
+        .collect()
 }

@@ -3,20 +3,19 @@
 use std::collections::BTreeSet;
 
 use super::{TrialRow, TrialStatus};
-use crate::search::Goal;
 
 /// Maximum number of trials in each of a sample's five groups, such as the best or the newest.
 const GROUP_MAX: usize = 400;
 
 /// Leaves a list of up to 2,000 trials unchanged. From a longer list, keeps only the best, running,
 /// failed and newest trials, and an evenly spaced sample.
-pub fn keep_sample(trials: &mut Vec<TrialRow>, goal: Goal) {
+pub fn keep_sample(trials: &mut Vec<TrialRow>) {
     if trials.len() <= 5 * GROUP_MAX {
         return;
     }
 
     let mut best: Vec<&TrialRow> = trials.iter().collect();
-    best.select_nth_unstable_by(GROUP_MAX, |a, b| a.compare(b, goal));
+    best.select_nth_unstable_by_key(GROUP_MAX, |trial| trial.place.unwrap_or(u32::MAX));
     let newest = || trials.iter().rev();
     let in_state = |state: TrialStatus| newest().filter(move |trial| trial.state == state);
     let evenly_spaced = trials.iter().step_by(trials.len().div_ceil(GROUP_MAX));
@@ -45,15 +44,15 @@ mod tests {
             };
             let row = serde_json::json!({
                 "trial": "", "number": number, "state": state, "attempts": 1, "epochs": 1, "parameters": {},
-                "value": number.abs_diff(7_777),
+                "place": number.abs_diff(7_777),
             });
             serde_json::from_value::<TrialRow>(row).unwrap()
         };
         let mut trials: Vec<TrialRow> = (0..20_000).map(row).collect();
         let mut few = trials[..2_000].to_vec();
-        keep_sample(&mut few, Goal::Minimize);
+        keep_sample(&mut few);
         assert_eq!(few, trials[..2_000]);
-        keep_sample(&mut trials, Goal::Minimize);
+        keep_sample(&mut trials);
         let numbers: Vec<u32> = trials.iter().map(|trial| trial.number).collect();
         assert!(numbers.len() <= 2_000 && numbers.is_sorted());
         let wanted = [0, 7_601, 7_777, 7_901, 12_345, 19_999];

@@ -266,13 +266,11 @@ pub fn checkpoint(
         return Err(SelectError::NothingSaved { trial });
     }
 
-    // Without an objective, a program's latest checkpoint counts as its best checkpoint.
-    let has_objective = sweep.is_some_and(|sweep| sweep.spec.has_objective());
     let mut steps = trial.checkpoints.iter().map(|checkpoint| checkpoint.step);
-    let resolved_step = match (step, best && has_objective) {
+    let resolved_step = match (step, best) {
         (Some(step), _) => steps.find(|other| *other == step),
         (None, false) => steps.next_back(),
-        (None, true) => sweep.and_then(|sweep| sweep.best_checkpoint(id.number)),
+        (None, true) => sweep.and_then(|sweep| sweep.standing(&trial).checkpoint),
     };
 
     match (resolved_step, sweep.zip(trial.parent)) {

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::extra_training::ExtraTrainingMarks;
 use super::hyperparameters::hyperparameters;
 use super::{
-    ArtifactDocument, AttemptDocument, StageDocument, TrialRow, artifacts_of, attempts, stages,
-    time_text, trial_row,
+    ArtifactDocument, AttemptDocument, BestDocument, StageDocument, TrialRow, artifacts_of,
+    attempts, best, stages, time_text, trial_row,
 };
 use crate::cluster::{Cluster, Sweep, Trial, TrialState};
 use crate::id::TrialId;
@@ -39,6 +38,12 @@ const UNCHECKED_LOOP: &str = "a generator, a counter or another variable outside
 pub struct TrialDocument {
     #[serde(flatten)]
     pub row: TrialRow,
+    /// The `best` of the sweep, if that is this trial.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub as_best: Option<BestDocument>,
+    /// The trials that users have forked from this one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forks: Vec<String>,
     /// False if the result may differ from an uninterrupted run, for example after a resume in
     /// another numerics class.
     pub exact: bool,
@@ -137,10 +142,12 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
     let archive = program.and_then(|program| program.archive);
 
     Some(TrialDocument {
-        row: TrialRow {
-            extra_training: ExtraTrainingMarks::new(sweep).of(&trial),
-            ..trial_row(sweep, &trial)
-        },
+        row: trial_row(sweep, &trial),
+        as_best: best(sweep).filter(|best| best.trial == sweep.label_of(id.number)),
+        forks: sweep
+            .forks_of(id.number)
+            .map(|fork| sweep.label_of(fork))
+            .collect(),
         exact: trial.exact,
         exact_unchecked: (trial.exact && sweep.has_restarted_loop(&trial))
             .then(|| UNCHECKED_LOOP.to_owned()),

@@ -65,10 +65,6 @@ pub(super) fn all(sweep: &Sweep) -> Vec<WarningDocument> {
         trials: Vec::new(),
     });
     let of_ranking = super::stages::schedule_warning(sweep);
-    let of_winner = super::extra_training::winner_warning(sweep);
-    let of_trials = reported(sweep)
-        .into_iter()
-        .chain(of_ranking)
-        .chain(of_winner);
+    let of_trials = reported(sweep).into_iter().chain(of_ranking);
     of_spec.chain(of_trials).collect()
 }

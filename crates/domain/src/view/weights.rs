@@ -77,7 +77,7 @@ fn has_checkpoint_of_value(sweep: &Sweep, trial: &Trial) -> bool {
     // A mean belongs to no single evaluation, so any checkpoint will do.
     let is_mean = sweep.spec.objective.trial_value() == TrialValue::Mean
         || sweep.spec.is_mean_over_instances();
-    let value = sweep.value_of(trial);
+    let value = sweep.standing(trial).value;
     let evaluations = trial
         .observations
         .iter()

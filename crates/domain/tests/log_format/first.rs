@@ -395,6 +395,7 @@ pub fn examples() -> Vec<(&'static str, Command)> {
                 first: 9,
                 candidates: vec![3],
                 repeats: vec![bonfire_domain::messages::command::Repeat { of: 3, seed: 18 }],
+                with_stages: false,
             },
         ),
         (

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bonfire_domain::leader::suggester::events;
 use bonfire_domain::messages::command::{ClientReport, Command};
 use bonfire_domain::messages::effect::Effect;
-use bonfire_domain::search::{Assignment, Event, Goal, Sampler};
+use bonfire_domain::search::{Assignment, Event, Sampler};
 use bonfire_domain::spec::check;
 use bonfire_domain::view::{self, TrialRow};
 use bonfire_domain::{Attempt, AttemptId, Cluster, LogIndex, SweepId, TrialId, WallMs};
@@ -127,7 +127,7 @@ impl TestSweep {
 
 /// The numbers of trials, best first.
 fn order(rows: &mut [TrialRow]) -> String {
-    rows.sort_by(|a, b| a.compare(b, Goal::Minimize));
+    rows.sort_by_key(|row| row.place.unwrap_or(u32::MAX));
     let numbers: Vec<String> = rows.iter().map(|row| row.number.to_string()).collect();
     numbers.join(" ")
 }

@@ -334,12 +334,11 @@ fn the_setting_changes_no_result_and_takes_no_weights_from_winners() {
             };
             assert_eq!(results(&few), results(&all));
 
-            let document = |number| view::trial_row(&all, &all.trial(number).unwrap());
-            let mut rows: Vec<_> = (0..all.next).map(document).collect();
+            let mut rows = view::trial_rows(&all);
             rows.retain(|row| {
-                row.value.is_some_and(|value| !value.is_nan()) && row.repeats.is_none()
+                row.place.is_some() && row.value.is_some_and(|value| !value.is_nan())
             });
-            rows.sort_by(|a, b| a.compare(b, all.spec.objective.goal));
+            rows.sort_by_key(|row| row.place);
             let mut needed: BTreeSet<_> = rows.iter().take(count).map(|row| row.number).collect();
             needed.extend(all.best_trial().map(|(_, number)| number));
             needed.extend(all.pareto_front().unwrap_or_default());

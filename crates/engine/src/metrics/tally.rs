@@ -4,6 +4,7 @@
 use bonfire_spec::BatchTarget;
 use bonfire_spec::batch::weight_of;
 use bonfire_spec::classes::ClassTotals;
+use bonfire_spec::dataset::OutputShape;
 use bonfire_spec::scoring::{Counts, Errors, Metric};
 use burn::tensor::Tensor;
 
@@ -197,6 +198,37 @@ pub(crate) fn count_values(tally: &mut [f64], outputs: &[f32], targets: &[f32], 
             *sum += weight * part;
         }
     }
+}
+
+/// Converts the tally of a regression from one standardisation of its label to another. Other
+/// tallies stay as they are.
+pub fn rescale_values(tally: &mut [f64], from: &OutputShape, to: &OutputShape) {
+    let (
+        OutputShape::Value { mean, std },
+        OutputShape::Value {
+            mean: new_mean,
+            std: new_std,
+        },
+        [
+            squared_errors,
+            absolute_errors,
+            rows,
+            targets,
+            squared_targets,
+        ],
+    ) = (from, to, tally)
+    else {
+        return;
+    };
+
+    let factor = std / new_std;
+    let shift = (mean - new_mean) / new_std;
+    *squared_errors *= factor * factor;
+    *absolute_errors *= factor;
+    *squared_targets = factor * factor * *squared_targets
+        + 2.0 * factor * shift * *targets
+        + shift * shift * *rows;
+    *targets = factor * *targets + shift * *rows;
 }
 
 #[cfg(test)]

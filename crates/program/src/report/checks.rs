@@ -10,7 +10,7 @@ use std::path::Path;
 
 use bonfire_domain::cluster::{UNCHECKED_STATE, UNTRAINED_EPOCH};
 use bonfire_domain::messages::order::{FirstEpoch, StartOrder};
-use bonfire_domain::model::fault::AttemptEnd;
+use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::search::SchedulerKind;
 use bonfire_domain::spec::Spec;
 use bonfire_domain::view::SEVERAL_MODELS;
@@ -23,6 +23,7 @@ use self::trainings::TrainingDetector;
 use super::advice;
 use super::metrics::{MetricsLine, ProgramNote};
 use super::reader::ReportReader;
+use super::summary::Summary;
 
 /// Maximum number of warnings of an attempt.
 const WARNINGS_MAX: usize = 16;
@@ -34,6 +35,10 @@ const WORKERS: &str = "resources.workers";
 #[derive(Default)]
 pub struct SanityChecks {
     warned_topics: BTreeSet<String>,
+    /// Whether the trial competes with others.
+    has_rivals: bool,
+    /// Why the trial's value would make a wrong winner.
+    incomparable: Option<String>,
     /// Whether a scheduler compares trials by their epochs.
     has_scheduler: bool,
     /// Number of values of the objective that have a step, and have come before any epoch.
@@ -53,7 +58,7 @@ pub struct SanityChecks {
     /// Whether the last value came without an epoch.
     is_epoch_counted: bool,
     /// See [`ProgramNote::Summary`].
-    summary: Option<String>,
+    summary: Option<Summary>,
     /// See [`ProgramNote::Unconfigured`].
     unconfigured: Option<String>,
     /// The spec's settings for `bonfire-trial` that no [`ProgramNote::Follows`] has named yet.
@@ -73,6 +78,7 @@ impl SanityChecks {
         let scheduler = sweep.search.as_ref().map(|search| search.scheduler);
         let from = order.from.as_ref();
         SanityChecks {
+            has_rivals: sweep.compares_trials(),
             has_scheduler: !matches!(scheduler, None | Some(SchedulerKind::None)),
             from_zero,
             restart: from.map(|from| RestartDetector::new(from.epoch, from.step)),
@@ -150,11 +156,50 @@ impl ReportReader<'_> {
         let objective = &self.trial.spec.objective.metric;
         if !objective.is_empty() && self.checks.trainings.spans_trainings(objective) {
             let text = format!(
-                "the epochs of {objective} begin again, as with the folds of a cross-validation, so a trial is ranked by one of its trainings: report the mean of the folds under a name of its own, and make that the objective"
+                "the epochs of {objective} begin again, as with the folds of a cross-validation, so the luckiest fold would give a trial its value: report the mean of the folds under a name of its own, and make that the objective"
             );
-            self.warn("several-trainings", &text);
+            self.reject_values("several-trainings", text);
         }
         is_new
+    }
+
+    /// Gives the last epoch its own value back, if a summary has replaced that value. Must be
+    /// called after the last line.
+    pub(super) fn drop_summary(&mut self) {
+        let objective = &self.trial.spec.objective.metric;
+        let Some(Summary { line, usual_value }) = self.checks.summary.take() else {
+            return;
+        };
+        if self.checks.trainings.spans_trainings(objective) {
+            return;
+        }
+
+        if usual_value.is_some_and(|value| self.evaluations.correct_last(value)) {
+            eprintln!("{line:?} looks like a summary, so its value of {objective} does not count");
+        } else {
+            let text = format!(
+                "the last value of {objective} is from the line {line:?}, which looks like a summary, such as a test result: let the pattern in metrics match only the lines of the epochs"
+            );
+            self.reject_values("summary-value", text);
+        }
+    }
+
+    /// Without rivals, the value misleads no search.
+    fn reject_values(&mut self, topic: &str, text: String) {
+        if self.checks.has_rivals {
+            self.checks.incomparable.get_or_insert(text);
+        } else {
+            self.warn(topic, &text);
+        }
+    }
+
+    /// Fails a trial whose value would choose a wrong winner. That ends its sweep.
+    pub fn fail_if_incomparable(&mut self, end: AttemptEnd) -> AttemptEnd {
+        let has_value = matches!(end, AttemptEnd::Reached | AttemptEnd::Stopped);
+        match self.checks.incomparable.take() {
+            Some(text) if has_value => failed(Failure::Incomparable, text),
+            _ => end,
+        }
     }
 
     /// Must be called after the lines that were read together.
@@ -207,16 +252,6 @@ impl ReportReader<'_> {
                 "the program has saved several checkpoints, but only one value of {objective} was found in its output. So it was not stopped early, and its best checkpoint is unknown. Only the last state of a progress bar counts: print a line in each epoch, give each epoch a bar with leave=True, or use metrics: tensorboard"
             );
             self.warn("single-value", &text);
-        }
-
-        if let Some(line) = self.checks.summary.take()
-            && !self.checks.trainings.spans_trainings(objective)
-        {
-            let text = format!(
-                "the last value of {} is from the line {line:?}, which looks like a summary. It counts as a value of the last epoch. If that is wrong, let the pattern in metrics match only the lines of the epochs",
-                self.trial.spec.objective.metric
-            );
-            self.warn("summary-value", &text);
         }
 
         // With an objective, the trial has failed and the failure's reason has this advice.

@@ -43,6 +43,8 @@ pub struct EvaluationBuffer {
     /// a value was reported for that position.
     open: Option<(LinePosition, Option<u64>)>,
     held: Option<(ObjectiveEvaluation, Instant)>,
+    /// The last value, if its line has an epoch or a step.
+    last_positioned: Option<ObjectiveEvaluation>,
     /// The highest step that was reported.
     last_step: Option<u64>,
     /// Whether the program has had several values at one position.
@@ -111,10 +113,28 @@ impl EvaluationBuffer {
             let first = self.steps.as_ref().map_or(at.step, |steps| *steps.start());
             self.steps = Some(first..=at.step);
         }
+        self.last_positioned = evaluation.clone().filter(|_| line_position != (None, None));
         self.held = evaluation.map(|evaluation| (evaluation, now));
         if line_position == (None, None) {
             self.close();
         }
+    }
+
+    /// Replaces the last value by `value`. Returns false if the program gives no positions, so that
+    /// each of its values is an evaluation of its own.
+    pub fn correct_last(&mut self, value: f64) -> bool {
+        let Some(mut last) = self.last_positioned.clone() else {
+            return false;
+        };
+        last.value = value;
+        match &mut self.held {
+            Some((held, _)) => held.value = value,
+            None => {
+                last.replaces = Some(last.at.step..=last.at.step);
+                self.ready.push(last);
+            }
+        }
+        true
     }
 
     /// Must be called when the program gets a signal, or has not ended by itself.

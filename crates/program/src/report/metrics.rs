@@ -1,5 +1,6 @@
 //! Reads the metrics file, to which a program appends JSON lines.
 
+use super::summary::Summary;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::PathBuf;
@@ -60,7 +61,7 @@ pub enum ProgramNote {
     /// sends this note, too.
     Optimizer(bool),
     /// The last printed line with the objective, if that line looks like a summary.
-    Summary(Option<String>),
+    Summary(Option<Summary>),
     /// When the next line was read from the output.
     Time(Duration),
     /// When the next line was printed, as the hook knows.

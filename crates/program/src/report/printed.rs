@@ -194,7 +194,10 @@ impl PrintedMetricsRecorder {
             let epoch_and_step = (number("epoch"), number("step"));
             let value = value_of(&line[objective]).as_f64();
             if let Some(found) = self.summary.add(line, &before, value, epoch_and_step) {
-                lines += &format!("{}\n", json!({ "bonfire": { "summary": found } }));
+                let found = found.map(str::to_owned);
+                let usual = self.summary.usual_value();
+                let summary = found.map(|line| json!({ "line": line, "usual_value": usual }));
+                lines += &format!("{}\n", json!({ "bonfire": { "summary": summary } }));
             }
         }
 

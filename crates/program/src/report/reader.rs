@@ -127,6 +127,7 @@ impl<'a> ReportReader<'a> {
         self.check_lines();
         self.report_packages(has_ended);
         if has_ended {
+            self.drop_summary();
             self.evaluations.finish();
             if self.invalid_line_count > LOGGED_PROBLEMS_MAX {
                 eprintln!(

@@ -10,6 +10,14 @@ const QUOTED_CHARS_MAX: usize = 100;
 /// The last epoch and step that a program has printed.
 pub type PrintedPosition = (Option<f64>, Option<f64>);
 
+/// A printed line with the objective that looks like a summary, such as a test result.
+#[derive(Clone, Debug, PartialEq, serde::Deserialize)]
+pub struct Summary {
+    pub line: String,
+    /// The last value before the summary, if that is finite.
+    pub usual_value: Option<f64>,
+}
+
 /// Detects a final summary, such as a test result, among the printed lines with the objective.
 #[derive(Default)]
 pub struct SummaryDetector {
@@ -29,6 +37,11 @@ pub struct SummaryDetector {
 }
 
 impl SummaryDetector {
+    /// The last value before the summary.
+    pub fn usual_value(&self) -> Option<f64> {
+        self.usual_value
+    }
+
     /// Takes a line with the objective, and the text before the value. Returns the verdict if the
     /// verdict has changed.
     pub fn add(

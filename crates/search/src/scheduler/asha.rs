@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rung::{Entry, Rung};
 use super::{Promotion, RungPlan, Verdict};
+use crate::cohort::Cohorts;
 use crate::{Event, Goal};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +23,11 @@ pub(super) struct Asha {
     /// One fewer than `targets`, because trials are not promoted from the last one.
     rungs: Vec<Rung>,
     trials: BTreeMap<u32, Track>,
+    #[serde(default)]
+    pub(super) cohorts: Cohorts,
+    /// By rung and cohort, the trials that have reported late. `rungs` has the others.
+    #[serde(default)]
+    late: BTreeMap<(usize, u64), Rung>,
 }
 
 /// The progress of a trial.
@@ -36,6 +42,9 @@ struct Track {
     /// Its entry on the rung where it waits, if it does.
     waits: Option<Entry>,
     ended: bool,
+    /// Its cohort on the rung where it waits.
+    #[serde(default)]
+    cohort: u64,
 }
 
 impl Default for Track {
@@ -46,6 +55,7 @@ impl Default for Track {
             best: u64::MAX,
             waits: None,
             ended: false,
+            cohort: 0,
         }
     }
 }
@@ -69,6 +79,8 @@ impl Asha {
             rungs: vec![Rung::default(); targets.len().saturating_sub(1)],
             targets,
             trials: BTreeMap::new(),
+            cohorts: Cohorts::One,
+            late: BTreeMap::new(),
         }
     }
 
@@ -94,7 +106,7 @@ impl Asha {
                 let track = self.trials.entry(*number).or_default();
                 track.ended = true;
                 if let Some(entry) = track.waits.take() {
-                    self.rungs[track.rung].close(entry);
+                    rung_of(&mut self.rungs, &mut self.late, track).close(entry);
                 }
                 Verdict::Continue
             }
@@ -105,13 +117,14 @@ impl Asha {
     /// See [`crate::Scheduler::promotable`]. Here and in the following functions, only the `open`
     /// lowest rungs promote trials.
     pub(super) fn promotable(&self, open: usize) -> Option<Promotion> {
-        let (rung, best) = self
-            .rungs
-            .iter()
-            .enumerate()
-            .take(open)
-            .rev()
-            .find_map(|(rung, entries)| entries.best_candidate().map(|best| (rung, best)))?;
+        let (rung, best) = (0..self.rungs.len().min(open)).rev().find_map(|rung| {
+            let late = self
+                .late
+                .range((rung, 0)..(rung + 1, 0))
+                .map(|(_, late)| late);
+            let cohorts = late.chain([&self.rungs[rung]]);
+            Some((rung, cohorts.filter_map(Rung::best_candidate).min()?))
+        })?;
         Some(Promotion {
             number: best.number,
             target: self.target(rung + 1),
@@ -147,7 +160,10 @@ impl Asha {
             return false;
         };
         let waits = track.waits.filter(|_| track.rung < open);
-        waits.is_some_and(|entry| self.rungs[track.rung].is_candidate(entry))
+        waits.is_some_and(|entry| {
+            let late = self.late.get(&(track.rung, track.cohort));
+            late.unwrap_or(&self.rungs[track.rung]).is_candidate(entry)
+        })
     }
 
     /// Whether a trial waits at a rung.
@@ -173,7 +189,7 @@ impl Asha {
     pub(super) fn promote(&mut self, open: usize, number: u32) -> Option<u64> {
         let track = self.trials.get_mut(&number)?;
         let entry = track.waits.filter(|_| track.rung < open)?;
-        if !self.rungs[track.rung].promote(entry) {
+        if !rung_of(&mut self.rungs, &mut self.late, track).promote(entry) {
             return None;
         }
         track.waits = None;
@@ -186,7 +202,7 @@ impl Asha {
         if let Some(track) = self.trials.get_mut(&number)
             && let Some(entry) = track.waits.take()
         {
-            self.rungs[track.rung].close(entry);
+            rung_of(&mut self.rungs, &mut self.late, track).close(entry);
             track.rung += 1;
         }
     }
@@ -212,8 +228,6 @@ impl Asha {
             .collect()
     }
 
-    /// At the first value at or beyond its target, the trial is recorded on the rung with its best
-    /// value so far.
     /// Forgets the values of a trial that is on its way to a rung. Returns false for other trials.
     pub(super) fn forget_values(&mut self, number: u32) -> bool {
         let track = self.trials.get_mut(&number);
@@ -227,6 +241,8 @@ impl Asha {
         true
     }
 
+    /// At the first value at or beyond its target, the trial is recorded on the rung with its best
+    /// value so far.
     fn take_value(&mut self, number: u32, at: u64, rank: u64) -> Verdict {
         let last_rung = self.targets.len() - 1;
         let track = self.trials.entry(number).or_default();
@@ -254,8 +270,33 @@ impl Asha {
             number,
         };
         track.waits = Some(entry);
-        self.rungs[track.rung].record(entry, self.eta);
+        track.cohort = self.cohorts.of(target, at);
+        rung_of(&mut self.rungs, &mut self.late, track).record(entry, self.eta);
+
+        // No other cohort can show that the best trial of a cohort is bad.
+        let rung = track.rung;
+        let late = self
+            .late
+            .range_mut((rung, 0)..(rung + 1, 0))
+            .map(|(_, late)| late);
+        let all = late.chain([&mut self.rungs[rung]]);
+        let cohorts: Vec<&mut Rung> = all.filter(|cohort| !cohort.is_empty()).collect();
+        if cohorts.len() > 1 {
+            cohorts.into_iter().for_each(Rung::admit_best);
+        }
         Verdict::Pause
+    }
+}
+
+/// The entries among which a trial waits.
+fn rung_of<'a>(
+    rungs: &'a mut [Rung],
+    late: &'a mut BTreeMap<(usize, u64), Rung>,
+    track: &Track,
+) -> &'a mut Rung {
+    match track.cohort {
+        0 => &mut rungs[track.rung],
+        cohort => late.entry((track.rung, cohort)).or_default(),
     }
 }
 

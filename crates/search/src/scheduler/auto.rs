@@ -32,7 +32,7 @@ const MARGIN: f64 = 0.25;
 pub(super) struct Auto {
     /// Knows the target of each trial, and whether it waits there. Its own promotions are not used.
     pub(super) asha: Asha,
-    curves: Curves,
+    pub(super) curves: Curves,
     /// The trials that neither wait nor have ended.
     training: BTreeSet<u32>,
     /// False if the sweep has created its last trial.
@@ -46,14 +46,14 @@ pub(super) struct Auto {
 /// stopped.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct AutoStopping {
-    curves: Curves,
+    pub(super) curves: Curves,
     /// The trials that have not ended, with the reason if they were told to stop.
     live: BTreeMap<u32, Option<StopReason>>,
     ended: BTreeSet<u32>,
 }
 
-/// The recent trials of a rung, sorted by their forecasts. Trials that do not meet a requirement
-/// come after all others.
+/// The recent trials of a cohort on a rung, sorted by their forecasts. Trials that do not meet a
+/// requirement come after all others.
 struct Ranking<'a> {
     curves: &'a Curves,
     forecast: &'a Forecast,
@@ -139,13 +139,20 @@ impl Auto {
         let forecast = Forecast::fit(&self.curves);
         self.chosen.clear();
         for rung in (0..self.curves.targets().len() - 1).rev() {
-            let ranking = Ranking::new(&self.curves, &forecast, rung);
-            let others = others.iter().filter_map(|number| ranking.entry(*number));
-            let entries = ranking.entries.iter().copied().chain(others);
-            let chosen: BTreeSet<Entry> = entries
-                .filter(|entry| ranking.continues(*entry, best_continues))
-                .filter(|entry| self.asha.rung_of(entry.number) == Some((rung, true)))
-                .collect();
+            let numbers = || self.curves.recent(rung).chain(others.iter().copied());
+            let cohort_of = |number| self.curves.cohort(number, rung);
+            let cohorts: BTreeSet<u64> = numbers().map(cohort_of).collect();
+            let mut chosen = BTreeSet::new();
+            for cohort in &cohorts {
+                let ranking = Ranking::new(&self.curves, &forecast, rung, *cohort);
+                let entries = numbers()
+                    .filter(|number| cohort_of(*number) == *cohort)
+                    .filter(|number| self.asha.rung_of(*number) == Some((rung, true)))
+                    .filter_map(|number| ranking.entry(number));
+                // No other cohort can show that the best trial of this one is bad.
+                let best_continues = best_continues || cohorts.len() > 1;
+                chosen.extend(entries.filter(|entry| ranking.continues(*entry, best_continues)));
+            }
             self.chosen
                 .extend(chosen.iter().map(|entry| (rung, entry.number)));
         }
@@ -206,7 +213,7 @@ fn decide_stop(curves: &Curves, number: u32, rung: usize) -> Option<StopReason> 
         return None;
     }
     let forecast = Forecast::fit(curves);
-    let ranking = Ranking::new(curves, &forecast, rung);
+    let ranking = Ranking::new(curves, &forecast, rung, curves.cohort(number, rung));
     let entry = ranking.entry(number)?;
     // A stop is final, so the first trials continue until there are enough to compare them with.
     let continues = ranking.kept() == 0 || ranking.continues(entry, true);
@@ -218,15 +225,17 @@ fn decide_stop(curves: &Curves, number: u32, rung: usize) -> Option<StopReason> 
 }
 
 impl<'a> Ranking<'a> {
-    fn new(curves: &'a Curves, forecast: &'a Forecast, rung: usize) -> Ranking<'a> {
+    fn new(curves: &'a Curves, forecast: &'a Forecast, rung: usize, cohort: u64) -> Ranking<'a> {
         let mut ranking = Ranking {
             curves,
             forecast,
             rung,
             entries: Vec::new(),
         };
-        let entries = curves.recent(rung).filter_map(|n| ranking.entry(n));
-        ranking.entries = entries.collect();
+        let members = curves
+            .recent(rung)
+            .filter(|n| curves.cohort(*n, rung) == cohort);
+        ranking.entries = members.filter_map(|n| ranking.entry(n)).collect();
         ranking.entries.sort_unstable();
         ranking
     }

@@ -1,29 +1,26 @@
 //! Rebuilds a scheduler from the history of its trials with changed settings, when a sweep gets
 //! larger limits or continues after its end.
 
-use super::{Scheduler, SchedulerError, SchedulerKind, State};
-use crate::{Event, Goal};
+use super::{Scheduler, State};
+use crate::Event;
 
 impl Scheduler {
-    /// The state after the history of a sweep, in log order, as if these settings had applied from
-    /// the start.
+    /// The state of a new scheduler after the history of a sweep, in log order, as if these
+    /// settings had applied from the start.
     ///
     /// A value beyond a trial's target means that the trial was promoted, whatever its rank is now.
     /// This does not apply to trials for which `early` is true: they continued speculatively, see
     /// [`Scheduler::likely_promotions`], and still wait for their promotion.
     ///
     /// A population (PBT) cannot be rebuilt, because its members are only known while it runs.
-    ///
-    /// # Errors
-    /// See [`Scheduler::new`].
+    #[must_use]
     pub fn replay(
-        kind: SchedulerKind,
-        goal: Goal,
-        budget: u64,
+        self,
         history: impl IntoIterator<Item = Event>,
         early: impl Fn(u32) -> bool,
-    ) -> Result<Scheduler, SchedulerError> {
-        let mut scheduler = Scheduler::new(kind, goal, budget)?;
+    ) -> Scheduler {
+        let goal = self.goal;
+        let mut scheduler = self;
         for event in history {
             let number = event.number();
             if let Some((at, _)) = event.rank(goal)
@@ -38,7 +35,7 @@ impl Scheduler {
             }
             scheduler.observe(&event);
         }
-        Ok(scheduler)
+        scheduler
     }
 
     /// Replaces all values of a trial that is on its way to a rung. This is for schedulers that
@@ -66,6 +63,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::{Assignment, Ending, Promotion};
+    use crate::{Goal, SchedulerKind};
 
     /// One worker runs a search with this many trials to its end, where trial i has the value i.
     /// Returns the history.
@@ -111,7 +109,9 @@ mod tests {
         for kind in kinds(27) {
             let mut first = Scheduler::new(kind, Goal::Minimize, 27).unwrap();
             let history = search(&mut first, 40);
-            let again = Scheduler::replay(kind, Goal::Minimize, 27, history, |_| false).unwrap();
+            let again = Scheduler::new(kind, Goal::Minimize, 27)
+                .unwrap()
+                .replay(history, |_| false);
             for number in 0..40 {
                 assert_eq!(
                     again.target(number),
@@ -134,7 +134,9 @@ mod tests {
         let mut first = Scheduler::new(kinds(9)[0], goal, 9).unwrap();
         let history = search(&mut first, 27);
         assert_eq!(first.promotable(), None);
-        let longer = Scheduler::replay(kinds(27)[0], goal, 27, history, |_| false).unwrap();
+        let longer = Scheduler::new(kinds(27)[0], goal, 27)
+            .unwrap()
+            .replay(history, |_| false);
         let best = longer.promotable();
         let expected = Promotion {
             number: 0,
@@ -158,7 +160,9 @@ mod tests {
         for (early, target) in [(true, 1), (false, 3)] {
             let history = history.clone();
             let kind = kinds(9)[0];
-            let replayed = Scheduler::replay(kind, Goal::Minimize, 9, history, |_| early).unwrap();
+            let replayed = Scheduler::new(kind, Goal::Minimize, 9)
+                .unwrap()
+                .replay(history, |_| early);
             assert_eq!(
                 (replayed.target(0), replayed.is_at_rung(0)),
                 (Some(target), true)
@@ -178,7 +182,9 @@ mod tests {
             },
             Event::Ended { number: 0, ending },
         ];
-        let replayed = Scheduler::replay(kind, Goal::Minimize, 12, history, |_| false).unwrap();
+        let replayed = Scheduler::new(kind, Goal::Minimize, 12)
+            .unwrap()
+            .replay(history, |_| false);
         assert_eq!((replayed.target(0), replayed.first_target(1)), (None, 12));
     }
 }

@@ -41,6 +41,19 @@ impl Rung {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.top.is_empty() && self.rest.is_empty()
+    }
+
+    /// Lets the best entry pass, even if the rung has too few to promote any.
+    pub(super) fn admit_best(&mut self) {
+        if self.top.is_empty()
+            && let Some(best) = self.rest.pop_first()
+        {
+            self.add_to_top(best);
+        }
+    }
+
     pub(super) fn best_candidate(&self) -> Option<Entry> {
         self.candidates.first().copied()
     }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{RungPlan, StopReason, Verdict};
+use crate::cohort::Cohorts;
 use crate::{Event, Goal};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -19,6 +20,8 @@ pub(super) struct Stopping {
     rungs: Vec<StoppingRung>,
     live: BTreeMap<u32, Track>,
     ended: BTreeSet<u32>,
+    #[serde(default)]
+    pub(super) cohorts: Cohorts,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -27,6 +30,9 @@ struct StoppingRung {
     at: u64,
     /// The ranks of the trials' best values up to this rung, best first.
     ranks: Vec<u64>,
+    /// The same for the other cohorts.
+    #[serde(default)]
+    late: BTreeMap<u64, Vec<u64>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -47,6 +53,7 @@ impl Stopping {
         let rungs = units.take_while(|at| *at < max).map(|at| StoppingRung {
             at,
             ranks: Vec::new(),
+            late: BTreeMap::new(),
         });
         Stopping {
             goal,
@@ -54,6 +61,7 @@ impl Stopping {
             rungs: rungs.collect(),
             live: BTreeMap::new(),
             ended: BTreeSet::new(),
+            cohorts: Cohorts::One,
         }
     }
 
@@ -116,9 +124,13 @@ impl Stopping {
             && rung.at <= at
         {
             track.passed += 1;
-            let better = rung.ranks.partition_point(|other| *other < best);
-            rung.ranks.insert(better, best);
-            let trials = u32::try_from(rung.ranks.len()).unwrap_or(u32::MAX);
+            let ranks = match self.cohorts.of(rung.at, at) {
+                0 => &mut rung.ranks,
+                cohort => rung.late.entry(cohort).or_default(),
+            };
+            let better = ranks.partition_point(|other| *other < best);
+            ranks.insert(better, best);
+            let trials = u32::try_from(ranks.len()).unwrap_or(u32::MAX);
             // The first trials always continue, because there are too few to compare them with.
             let kept = trials / self.eta;
             if kept > 0 && better >= kept as usize {

@@ -101,6 +101,18 @@ impl TrainedModel {
             .map_err(|e| Error::failed(format!("the description of {name} cannot be read: {e}")))?;
         statistics::keep_used(&mut description);
 
+        let content = read(weights.clone())?;
+        let expected = description.weights_digest.take();
+        if expected.is_some_and(|digest| digest != Digest::of(&content)) {
+            let text = format!(
+                "{} is the description of other weights than those in {}",
+                weights.with_extension("json").display(),
+                weights.display()
+            );
+            return Err(Error::invalid(text)
+                .hint("copy both files of an export, or export the model again"));
+        }
+
         let trained = TrainedModel {
             name: weights
                 .file_stem()
@@ -110,7 +122,7 @@ impl TrainedModel {
             // Packages contain the version.
             version: description.version.clone(),
             description,
-            weights: read(weights)?.into(),
+            weights: content.into(),
             files: None,
             entry: None,
             image: None,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{DIGIT_YEARS, DateInput, Encoding, OutputShape};
+use crate::id::Digest;
 use crate::meaning::Categories;
 
 /// What the inputs and the outputs of a trained model mean.
@@ -12,6 +13,30 @@ use crate::meaning::Categories;
 pub struct ModelLayout {
     pub encodings: Vec<Encoding>,
     pub output: OutputShape,
+    /// For a warm start with a random split.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen: Option<SeenRows>,
+}
+
+/// The rows of a dataset version on which a model was trained, or on equal ones. They are neither
+/// for validation nor for testing.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SeenRows {
+    pub version: Digest,
+    /// A digit for each row: 1 if the model has seen it.
+    digits: String,
+}
+
+impl SeenRows {
+    pub fn new(version: Digest, is_seen: impl IntoIterator<Item = bool>) -> SeenRows {
+        let digit = |is_seen| if is_seen { '1' } else { '0' };
+        let digits = is_seen.into_iter().map(digit).collect();
+        SeenRows { version, digits }
+    }
+
+    pub fn contains(&self, row: u64) -> bool {
+        self.digits.as_bytes().get(row as usize) == Some(&b'1')
+    }
 }
 
 /// One input of a model for tables: its column, and which of the column's inputs it is.
@@ -256,6 +281,7 @@ mod tests {
 
     fn layout() -> ModelLayout {
         ModelLayout {
+            seen: None,
             encodings: vec![number("x", 1.0), colours(&["blue", "red"]), months(&[2, 3])],
             output: classes(&["b", "c"], &[5, 5]),
         }

@@ -101,7 +101,18 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
     if has_search {
         objectives::read(root, &mut spec, sink);
         layers::set_max_layers(root, &mut spec, sink);
-        space::read(root, &mut spec, sink);
+        if !has_only_patience(root) {
+            space::read(root, &mut spec, sink);
+        }
+    }
+
+    let reports_freely = spec.allows_any_names();
+    if let Some(search) = &mut spec.search {
+        search.has_cohorts = reports_freely && search.scheduler.max().is_some();
+        if has_only_patience(root) {
+            search.sampler = bonfire_search::SamplerKind::Random;
+            search.limit.trials = Some(1);
+        }
     }
 
     super::shards::choose(&mut spec);
@@ -132,6 +143,16 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
 fn has_only_objective(root: &Node) -> bool {
     let entries = root.find("search").map_or(&[][..], Node::entries);
     matches!(entries, [only] if only.key == "objective") && !external::has_external_trials(root)
+}
+
+/// Whether `search` is that of a single trial which ends when it stops improving.
+fn has_only_patience(root: &Node) -> bool {
+    let is_plateau =
+        root.find("search.scheduler.kind").and_then(word).as_deref() == Some("plateau");
+    let parameters = root
+        .find("search.parameters")
+        .map_or(&[][..], Node::entries);
+    is_plateau && parameters.is_empty() && !external::has_external_trials(root)
 }
 
 /// Checks `kind`, `version` and `trials`. If one is invalid, the text has another schema, and
@@ -280,7 +301,7 @@ fn find_missing(root: &Node, spec: &Spec, model: Option<&super::ModelSpec>, sink
     } else if !noop {
         paths.extend(["data.dataset", "task"]);
     }
-    if root.get("search").is_some() && !has_only_objective(root) {
+    if root.get("search").is_some() && !has_only_objective(root) && !has_only_patience(root) {
         paths.push("search.parameters");
     }
     for path in paths {

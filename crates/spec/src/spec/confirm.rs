@@ -40,6 +40,15 @@ impl Spec {
         let seed = Value::Int(i64::try_from(self.train.seed).unwrap_or(i64::MAX));
         parameters.get(SEED).cloned().unwrap_or(seed)
     }
+
+    /// The name under which a trial's seed can be searched.
+    pub fn seed_parameter(&self) -> &'static str {
+        if self.program.is_some() {
+            SEED
+        } else {
+            "train.seed"
+        }
+    }
 }
 
 /// Why the `search.confirm` of a spec is not possible.

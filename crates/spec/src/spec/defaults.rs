@@ -109,6 +109,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
             keep_every: None,
             keep_best: 1,
             sets_default_keep: false,
+            counts_regular_saves: false,
         },
         retry: RetrySpec {
             attempts: 3,
@@ -158,7 +159,8 @@ pub(super) fn data(task: Option<Task>) -> DataSpec {
             valid: 0.2,
             test: 0.0,
             folds: 0,
-            stratify: false,
+            stratify: None,
+            copies_together: false,
             seed: 7,
             by: SplitBy::Row,
             column: None,
@@ -224,6 +226,7 @@ pub(super) fn search(space: Space) -> SearchSpec {
         other_objectives: Vec::new(),
         from: Vec::new(),
         confirm: None,
+        has_cohorts: false,
     }
 }
 

@@ -73,6 +73,7 @@ impl Spec {
             "train.rows_version" => self.indexes_categories() != new.indexes_categories(),
             "train.trees_version" => self.has_tree_inputs() != new.has_tree_inputs(),
             "data.dates_version" => has_new_dates(self) != has_new_dates(new),
+            "data.split.stratify" => self.has_stratified_groups() != new.has_stratified_groups(),
             "train.strategy" => true,
             path => is_kept_by_forks(path),
         };

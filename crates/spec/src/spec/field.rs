@@ -290,7 +290,15 @@ mod tests {
         }
         assert!(SWEEP.is_group("data.split") && SWEEP.is_group("") && !SWEEP.is_group("data.spli"));
         let keys = [
-            "train", "valid", "test", "folds", "stratify", "by", "column", "seed",
+            "train",
+            "valid",
+            "test",
+            "folds",
+            "stratify",
+            "copies_together",
+            "by",
+            "column",
+            "seed",
         ];
         assert_eq!(SWEEP.keys_of("data.split"), keys);
     }

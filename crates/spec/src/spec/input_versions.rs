@@ -47,9 +47,13 @@ impl Spec {
 
     /// Keeps a submission from giving this spec newer forms than `stored` has.
     pub fn keep_input_versions(&mut self, stored: &Spec) {
+        let has_group_folds = self.has_group_folds_of_classes();
         let (Some(old), Some(new)) = (&stored.data, &mut self.data) else {
             return;
         };
+        if has_group_folds {
+            new.split.stratify.get_or_insert(old.split.is_stratified());
+        }
         if !stored.has_own_loop() || !old.is_table() {
             return;
         }

@@ -7,6 +7,7 @@ mod assign;
 mod blobs;
 mod check;
 mod clash;
+mod competition;
 mod confirm;
 mod continuation;
 mod continued;
@@ -286,6 +287,9 @@ pub struct SearchSpec {
     pub from: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirm: Option<Confirm>,
+    /// See [`Scheduler::with_cohorts`]. Stored sweeps that lack this compare all trials of a rung.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_cohorts: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -371,6 +375,10 @@ pub struct CheckpointSpec {
     /// defaults. See [`Spec::limits_checkpoint_files`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sets_default_keep: bool,
+    /// Whether `keep_every` counts only the saves of `every`, and not those of best checkpoints or
+    /// pauses. Stored sweeps that lack this count all.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub counts_regular_saves: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

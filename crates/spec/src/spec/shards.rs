@@ -121,6 +121,24 @@ impl Spec {
             self.train.virtual_shards = 0;
         }
         self.take_input_versions(stored, &is_set);
+        if let (Some(old), Some(new)) = (&stored.data, &mut self.data) {
+            new.split.keep_completions(&old.split, &is_set);
+            if stored.is_warm_start() && !is_set("data.positive") {
+                new.positive.clone_from(&old.positive);
+            }
+        }
+        // The layout also says which rows the source has seen.
+        if let (Some(old), Some(new)) = (&stored.continuation.source, &mut self.continuation.source)
+            && old.weights == new.weights
+        {
+            new.layout = old.layout;
+        }
+        if let (Some(old), Some(new)) = (&stored.search, &mut self.search) {
+            new.has_cohorts = old.has_cohorts;
+        }
+        if self.checkpoint.keep_every == stored.checkpoint.keep_every {
+            self.checkpoint.counts_regular_saves = stored.checkpoint.counts_regular_saves;
+        }
         self.train.small_categories = stored.train.small_categories;
         self.resources.gpu_in_percent = stored.resources.gpu_in_percent;
         self.train.avoids_small_shards = stored.train.avoids_small_shards;

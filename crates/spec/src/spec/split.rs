@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Goal, Objective, Spec, is_default};
+use super::{DataSpec, Goal, Objective, Spec, Task, is_default};
 
 /// The objective of a trial without validation rows.
 const TRAIN_LOSS: &str = "train.loss";
@@ -21,9 +21,13 @@ pub struct Split {
     #[serde(default, skip_serializing_if = "is_default")]
     pub folds: u32,
     /// Whether folds by group get about the same share of each class. Otherwise they only get about
-    /// the same number of rows.
+    /// the same number of rows. A submission sets it, so `None` means no in a stored sweep.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub stratify: bool,
+    pub stratify: Option<bool>,
+    /// Whether equal rows of a random split get the same part. A submission sets it if the rows
+    /// have more copies than chance explains.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub copies_together: bool,
     pub seed: u64,
     #[serde(default, skip_serializing_if = "is_default")]
     pub by: SplitBy,
@@ -63,7 +67,19 @@ impl Spec {
     }
 
     pub fn has_stratified_groups(&self) -> bool {
-        self.data.as_ref().is_some_and(|data| data.split.stratify)
+        self.data.iter().any(|data| data.split.is_stratified())
+    }
+
+    /// Whether `data.split.stratify` has an effect.
+    pub fn has_group_folds_of_classes(&self) -> bool {
+        let has_folds = |data: &DataSpec| data.split.folds > 0 && data.split.by == SplitBy::Group;
+        self.task == Some(Task::Classification) && self.data.iter().any(has_folds)
+    }
+
+    /// Whether bonfire draws the validation rows, and so may choose others.
+    pub fn has_random_split(&self) -> bool {
+        let is_random = |data: &DataSpec| data.split.by == SplitBy::Row && data.valid.is_none();
+        self.task != Some(Task::LanguageModel) && self.data.iter().any(is_random)
     }
 
     /// Uses all rows for training. The model gets the same columns as before.
@@ -82,7 +98,8 @@ impl Spec {
             valid: 0.0,
             test: 0.0,
             folds: 0,
-            stratify: false,
+            stratify: None,
+            copies_together: false,
             seed: data.split.seed,
             by: SplitBy::None,
             column: None,
@@ -108,6 +125,20 @@ impl SplitBy {
 }
 
 impl Split {
+    pub fn is_stratified(&self) -> bool {
+        self.stratify == Some(true)
+    }
+
+    /// Takes what a submission has filled in for a stored sweep.
+    pub(super) fn keep_completions(&mut self, stored: &Split, is_set: impl Fn(&str) -> bool) {
+        if !is_set("data.split.stratify") || self.is_stratified() == stored.is_stratified() {
+            self.stratify = stored.stratify;
+        }
+        if !is_set("data.split.copies_together") {
+            self.copies_together = stored.copies_together;
+        }
+    }
+
     /// Number of rows in each part. `fill_all`: training and validation get at least one of two
     /// rows, and testing one of three.
     pub fn shares(&self, rows: u64, fill_all: bool) -> Shares {
@@ -205,7 +236,8 @@ mod tests {
             valid,
             test,
             folds: 0,
-            stratify: false,
+            stratify: None,
+            copies_together: false,
             seed: 7,
             by: SplitBy::Row,
             column: None,

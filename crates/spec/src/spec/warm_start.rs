@@ -6,6 +6,7 @@ use super::differences::Difference;
 use super::pipeline::is_input;
 use super::tree::Node;
 use super::{ModelSpec, Problem, Spec, field, parameter_names, shards};
+use crate::network::NetworkInput;
 
 pub const MODEL_FROM: &str = "model.from";
 const LAYERS: &str = "model.layers";
@@ -73,6 +74,7 @@ impl Spec {
             }
         }
         shards::choose(self);
+        self.take_equal_image_size(source);
 
         let mut problems: Vec<Problem> = source
             .differences(self)
@@ -89,6 +91,24 @@ impl Spec {
             Ok(())
         } else {
             Err(problems)
+        }
+    }
+
+    /// One spec may write the size that the other leaves to its pretrained network.
+    fn take_equal_image_size(&mut self, source: &Spec) {
+        let Some(NetworkInput::Images(published)) = source
+            .model
+            .network()
+            .map(|network| network.architecture.input())
+        else {
+            return;
+        };
+        let old = source.data.as_ref().and_then(|data| data.image.as_ref());
+        let new = self.data.as_mut().and_then(|data| data.image.as_mut());
+        if let Some((old, new)) = old.zip(new)
+            && old.size.unwrap_or(published.size) == new.size.unwrap_or(published.size)
+        {
+            new.size = old.size;
         }
     }
 }

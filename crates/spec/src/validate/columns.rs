@@ -111,9 +111,13 @@ pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
         spec.train.trees_version.get_or_insert(NEWEST);
     }
     let many_categories = spec.takes_many_categories();
+    let has_group_folds = spec.has_group_folds_of_classes();
     let Some(data) = spec.data.as_mut().filter(|_| !is_program) else {
         return spec;
     };
+    if has_group_folds {
+        data.split.stratify.get_or_insert(true);
+    }
     let join_only = data.join_only_columns().map(|name| literal(name));
     let dropped: Vec<String> = join_only.filter(|name| !data.drop.contains(name)).collect();
     data.drop.extend(dropped);

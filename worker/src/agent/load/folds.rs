@@ -44,7 +44,7 @@ pub(super) fn lacking_class(split: &Split, manifests: &[PreparedManifest]) -> Op
         [others @ .., last] => format!("folds {} and {last} of {folds} have", others.join(", ")),
     };
     let advice = match folds - lacking_folds.len() {
-        _ if !split.stratify => "set data.split.stratify: true".to_owned(),
+        _ if !split.is_stratified() => "set data.split.stratify: true".to_owned(),
         0 | 1 => "add other groups with that class".to_owned(),
         enough => format!("too few groups have it; set data.split.folds: {enough}"),
     };

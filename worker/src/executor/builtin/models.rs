@@ -19,7 +19,7 @@ use bonfire_domain::spec::{Codec, DeviceSpec, LARGE_MODEL_PARAMETERS, Spec};
 use bonfire_engine::step::{add_shards, each_shard, fused_shards, train_step};
 use bonfire_engine::{
     AnyTrainer, GradientTrainer, MetricName, Snapshot, StepReport, TrainError, TrainerConfig,
-    UnreadPasses, build,
+    UnreadPasses, build, rescale_values,
 };
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::LocalData;
@@ -305,11 +305,27 @@ impl Models {
     /// # Errors
     /// The GPU cannot be read.
     pub(super) fn read_steps(&mut self) -> Result<Vec<StepReport>, TrainError> {
-        self.models
-            .iter_mut()
-            .filter(|model| !model.unread.is_empty())
-            .map(|model| std::mem::take(&mut model.unread).read(model.trainer.info()))
-            .collect()
+        let mut reports = Vec::new();
+        for index in 0..self.models.len() {
+            let model = &mut self.models[index];
+            if model.unread.is_empty() {
+                continue;
+            }
+            let mut report = std::mem::take(&mut model.unread).read(model.trainer.info())?;
+            self.rescale_tally(self.models[index].first_step, &mut report.tally);
+            reports.push(report);
+        }
+        Ok(reports)
+    }
+
+    /// Converts the counts of a step to the scale of the first model, so that those of all folds
+    /// can be added. Each fold standardises the label by its own training rows.
+    pub(super) fn rescale_tally(&self, step: u64, tally: &mut [f64]) {
+        let (index, _) = self.model_of(step);
+        if index > 0 {
+            let output = |index: usize| &self.models[index].data.manifest.output;
+            rescale_values(tally, output(index), output(0));
+        }
     }
 
     /// Trains a step together with the other workers.

@@ -255,7 +255,7 @@ impl<'a> Training<'a> {
                 let is_reported = self.is_reported();
                 if let Some(step_report) = self.connect(None, target_step)?
                     && self
-                        .complete_step(&step_report, is_reported, target_step)?
+                        .complete_step(step_report, is_reported, target_step)?
                         .epoch_ends
                 {
                     self.totals = EpochTotals::default();
@@ -268,6 +268,10 @@ impl<'a> Training<'a> {
         let from = self.trial.begin.order.from.as_ref();
         if from.is_some_and(|from| from.step == self.step && from.value.is_none()) {
             self.repeat_evaluation(target_step)?;
+        }
+
+        if self.trial.begin.order.from.is_none() && self.step == 0 {
+            self.evaluate_source()?;
         }
 
         self.last_report = Instant::now();
@@ -309,6 +313,25 @@ impl<'a> Training<'a> {
         Ok(AttemptEnd::Reached)
     }
 
+    /// Evaluates and saves the weights of `model.from`, which may be better than all that follow.
+    fn evaluate_source(&mut self) -> Result<(), AttemptEnd> {
+        let spec = &self.trial.spec;
+        let is_judged =
+            spec.objective.metric.starts_with("valid.") && spec.checkpoint.keep_best > 0;
+        if !spec.is_warm_start() || !is_judged || !self.trial.is_reporter() {
+            return Ok(());
+        }
+
+        self.caught_up = true; // makes this worker evaluate all rows without the others
+        let evaluation = self.evaluate(Position {
+            step: 0,
+            epoch: 0,
+            epoch_ends: false,
+            last: false,
+        })?;
+        self.write_checkpoint(evaluation)
+    }
+
     /// Takes this worker's part in the evaluation, if the spec asks for one at this position.
     fn evaluate_if_scheduled(&mut self, position: Position) -> Result<Evaluation, AttemptEnd> {
         if !self.trial.evaluates_at(position) {
@@ -345,7 +368,7 @@ impl<'a> Training<'a> {
             },
             None => self.models.step(&self.trial, self.step, is_reported)?,
         };
-        self.complete_step(&step_report, is_reported, target_step)
+        self.complete_step(step_report, is_reported, target_step)
             .map(Some)
     }
 
@@ -358,21 +381,22 @@ impl<'a> Training<'a> {
     /// Counts the current step as completed, adds it to the epoch, and reports it if it is logged.
     fn complete_step(
         &mut self,
-        step_report: &StepReport,
+        mut step_report: StepReport,
         is_reported: bool,
         target_step: u64,
     ) -> Result<Position, AttemptEnd> {
+        self.models.rescale_tally(self.step, &mut step_report.tally);
         if is_reported || self.models.must_read_steps() {
             self.add_unread_steps()?;
         }
-        self.add_to_epoch(step_report)?;
+        self.add_to_epoch(&step_report)?;
 
         self.step += 1;
         let position = self.position(target_step);
         self.samples += step_report.samples;
         self.totals.add_rows(step_report.samples, step_report.marks);
         if is_reported {
-            self.report_step(position, step_report);
+            self.report_step(position, &step_report);
         }
         Ok(position)
     }

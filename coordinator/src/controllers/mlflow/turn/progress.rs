@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::cluster::{Sweep, Trial, TrialState};
+use bonfire_domain::cluster::{Ranking, Sweep, Trial, TrialState};
 
 use crate::controllers::mlflow::failure::Failure;
 use crate::controllers::mlflow::known_run::{KnownRun, hash};
 
 /// Maximum number of refusals that are listed for a sweep.
 const REFUSALS_MAX: usize = 20;
+/// So many runs get their place when a sweep ends. Each costs a request.
+const PLACES_MAX: usize = 10;
 
 /// All of this can be found again from the server and from the fleet's own data.
 #[derive(Default)]
@@ -45,6 +47,7 @@ pub(super) struct RunProgress {
 pub(super) struct Fingerprint {
     state: TrialState,
     report_batches: u64,
+    pub(super) place: Option<u32>,
     rest: u64,
 }
 
@@ -60,22 +63,35 @@ impl UnsentTrial {
 }
 
 impl Fingerprint {
-    fn of(sweep: &Sweep, trial: &Trial, report_batches: u64) -> Fingerprint {
+    fn of(sweep: &Sweep, trial: &Trial, report_batches: u64, place: Option<u32>) -> Fingerprint {
         let checkpoints: Vec<u64> = trial.checkpoints.iter().map(|saved| saved.step).collect();
         let value = trial.value.map(f64::to_bits);
         let epochs = sweep.spec_of(trial).train.epochs;
         Fingerprint {
             state: trial.state,
             report_batches,
+            place,
             rest: hash(&(
                 trial.attempt.0,
                 trial.observations.len(),
                 value,
                 checkpoints,
                 epochs,
+                sweep.caveats(trial.number).count(),
             )),
         }
     }
+}
+
+/// The places of the best trials by their numbers. Empty until the sweep has ended.
+fn first_places(sweep: &Sweep) -> BTreeMap<u32, u32> {
+    if !sweep.state.is_terminal() {
+        return BTreeMap::new();
+    }
+    let first = Ranking::new(sweep).all().into_iter().take(PLACES_MAX);
+    first
+        .filter_map(|one| Some((one.number, one.place?)))
+        .collect()
 }
 
 impl SweepProgress {
@@ -103,14 +119,18 @@ impl SweepProgress {
         sweep: &Sweep,
         batches: &BTreeMap<u32, u64>,
     ) -> Vec<UnsentTrial> {
+        let places = first_places(sweep);
         let mut unsent = Vec::new();
         for number in 0..sweep.next {
             let report_batches = batches.get(&number).copied().unwrap_or(0);
             let sent = self.sent.get(&number);
+            let place = places.get(&number).copied();
 
             // Unpacking every finished trial in every turn would be slow.
             let is_settled = sent.is_some_and(|sent| {
-                sent.state.is_terminal() && sent.report_batches == report_batches
+                sent.state.is_terminal()
+                    && sent.report_batches == report_batches
+                    && sent.place == place
             });
             if is_settled && sweep.live_trial(number).is_none() {
                 continue;
@@ -121,7 +141,7 @@ impl SweepProgress {
             };
             // The start time of a run cannot be changed, so the run waits for the trial's start.
             let has_begun = !trial.history.is_empty() || trial.state.is_terminal();
-            let fingerprint = Fingerprint::of(sweep, &trial, report_batches);
+            let fingerprint = Fingerprint::of(sweep, &trial, report_batches, place);
             if has_begun && sent != Some(&fingerprint) {
                 unsent.push(UnsentTrial {
                     number,

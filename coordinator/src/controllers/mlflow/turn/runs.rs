@@ -132,6 +132,7 @@ impl Target {
     pub(super) async fn send_trial(
         &self,
         id: TrialId,
+        place: Option<u32>,
         run: &mut RunProgress,
     ) -> Result<bool, Failure> {
         let Some((sweep, trial)) = self.cluster.sweep(id.sweep).zip(self.cluster.trial(id)) else {
@@ -139,8 +140,14 @@ impl Target {
         };
 
         let logged = self.logged_by_program(sweep, &trial).await?;
-        let wanted =
-            RunDescription::of_trial(&self.cluster, sweep, &trial, &logged, &self.parts.links);
+        let wanted = RunDescription::of_trial(
+            &self.cluster,
+            sweep,
+            &trial,
+            &logged,
+            place,
+            &self.parts.links,
+        );
         let stored = if sweep.spec.is_external() {
             vec![self.external_values(sweep, &trial)]
         } else {

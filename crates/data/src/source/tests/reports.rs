@@ -89,8 +89,10 @@ fn notices_say_which_rows_are_not_data() {
 }
 
 #[test]
-fn notice_names_a_last_row_of_totals() {
-    let notice = "the last row (line 4) is read as data; if it is a total, remove it";
+fn a_last_row_of_totals_is_left_out() {
+    let notice = "the last row (line 4) is left out, because it has totals";
+    check_notices("a.csv", "land,x\na,1\nb,2\nTOTAL,3\n,\n\n", &[notice]);
+    check_notices("a.csv", "kind,x\na,1\nb,2\ntotal,3\nc,4\ntotal,5\n", &[]);
     check_notices("a.csv", "land,x\na,1\nb,2\nTotal,3\n", &[notice]);
     check_notices("a.csv", "kind,x\ntotal,1\npartial,2\n", &[]);
 }

@@ -287,7 +287,7 @@ impl Cluster {
         self.library.blobs.add_references(&digests);
         let mut is_progress = true;
         if let Ok(sweep) = self.sweep_mut(id.sweep) {
-            sweep.count_save(id.number, checkpoint.step);
+            sweep.count_save(id.number, &checkpoint);
             // A script that always begins anew, saves and then fails would be retried for ever.
             is_progress = !sweep.spec.never_resumes();
         }
@@ -327,6 +327,7 @@ impl Cluster {
             .iter()
             .any(|program| !program.checkpoint_files.is_empty());
         let mut pinned = sweep.retained_steps(id.number);
+        pinned.extend(best_step.and_then(|_| sweep.best_planned_checkpoint(id.number)));
 
         let Ok(trial) = sweep.live_mut(id.number) else {
             return;

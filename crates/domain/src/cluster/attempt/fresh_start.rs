@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::cluster::trial::extra_training::ExtraTrainingMarks;
 use crate::cluster::{Cluster, Sweep, Trial, TrialState};
 use crate::id::TrialId;
 use crate::messages::effect::{Effect, Refusal};
@@ -33,7 +34,8 @@ impl Sweep {
     /// Whether no restart can remove the value of a trial. Only such a value may cost other trials
     /// their files. Users can retry or resume every trial that has not completed.
     pub(in crate::cluster) fn has_lasting_value(&self, trial: &Trial) -> bool {
-        !self.spec.never_resumes() || trial.state == TrialState::Completed
+        let is_inflated = ExtraTrainingMarks::new(self).of(trial).is_some();
+        !is_inflated && (!self.spec.never_resumes() || trial.state == TrialState::Completed)
     }
 
     /// The best trial of a sweep that has ended, if its value lasts.

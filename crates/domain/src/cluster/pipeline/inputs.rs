@@ -132,11 +132,7 @@ impl Sweep {
     }
 
     fn checkpoint_to_hand_over<'a>(&self, trial: &'a Trial) -> Option<&'a Checkpoint> {
-        let step = if self.spec.has_objective() {
-            self.best_checkpoint(trial.number)?
-        } else {
-            trial.checkpoints.last()?.step
-        };
+        let step = self.standing(trial).checkpoint?;
         trial
             .checkpoints
             .iter()
@@ -160,7 +156,7 @@ impl Sweep {
         let has_saved_value = self
             .checkpoint_to_hand_over(trial)
             .and_then(|checkpoint| checkpoint.value)
-            == self.value_of(trial);
+            == self.standing(trial).value;
         let has_keep = self
             .spec
             .program

@@ -7,14 +7,17 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_search::{Ending, Event};
+use bonfire_search::{Ending, Event, Parameter, Range, Value};
 
-use crate::cluster::{Cluster, Outcome, Sweep, SweepState, Trial, TrialMetrics, TrialState};
-use crate::id::SweepId;
+use crate::cluster::{
+    Cluster, Outcome, Ranking, Sweep, SweepState, Trial, TrialMetrics, TrialState,
+};
+use crate::id::{LogIndex, SweepId};
 use crate::messages::command::{Command, Repeat};
 use crate::messages::effect::{Effect, Refusal};
 use crate::model::reason::Reason;
 use crate::model::seed_comparison::{CandidateComparison, Runs, compare};
+use crate::spec::TrainingStage;
 
 impl Sweep {
     /// If trial `number` is a repeat: which trial it repeats, and with which seed.
@@ -35,12 +38,6 @@ impl Sweep {
         self.compare(&self.edit_history.candidates)
     }
 
-    /// The winner's mean, and the trial that has the winner's model.
-    pub(in crate::cluster) fn confirmed_best(&self) -> Option<(f64, u32)> {
-        let (mean, winner) = self.comparison()?.winner()?;
-        Some((mean, self.model_of(winner)))
-    }
-
     /// The trial that has a candidate's model. Normally that is the candidate itself. If the
     /// candidate was stopped early, or has lost its checkpoints or large files, its first repeat
     /// stands in.
@@ -50,10 +47,12 @@ impl Sweep {
             .repeats
             .iter()
             .filter(|(_, repeat)| repeat.of == candidate);
+        let length = self.full_length(candidate);
         let is_complete = |number: &u32| {
             self.trial(*number).is_some_and(|trial| {
                 trial.state == TrialState::Completed
-                    && trial.target_epoch >= self.last_target()
+                    && trial.target_epoch >= length
+                    && self.has_lasting_value(&trial)
                     && self.feasible_value(&trial).is_some()
             })
         };
@@ -98,28 +97,89 @@ impl Sweep {
             first: self.next,
             candidates,
             repeats,
+            with_stages: true,
         })
     }
 
-    /// The best trials that can be reproduced from their parameters alone, which excludes forks.
+    /// The best trials that can be trained again from the start. Of trials that differ only in
+    /// their seeds, the best one stands for all.
     pub(in crate::cluster) fn best_candidates<'a>(
         &self,
         trials: impl Iterator<Item = &'a Trial>,
         count: usize,
     ) -> Vec<u32> {
+        if count == 0 {
+            return Vec::new();
+        }
+
         let usable = trials.filter(|trial| {
             let is_stopped = matches!(trial.state, TrialState::Failed | TrialState::Cancelled);
-            !is_stopped && trial.parent.is_none() && self.is_known_to_sampler(trial)
+            let is_repeatable = trial.parent.is_none() || self.spec.has_own_loop();
+            !is_stopped && is_repeatable && self.is_known_to_sampler(trial)
         });
-        let mut values: Vec<(f64, u32)> = usable
-            .filter_map(|trial| Some((self.feasible_value(trial)?, trial.number)))
+        let mut ranking = Ranking::new(self);
+        let mut values: Vec<(f64, &Trial)> = usable
+            .filter(|trial| self.feasible_value(trial).is_some())
+            .filter_map(|trial| Some((ranking.of(trial).value?, trial)))
             .collect();
         values.sort_by(|(a, _), (b, _)| self.spec.objective.goal.order(*a, *b));
-        values
-            .iter()
-            .take(count)
-            .map(|(_, number)| *number)
-            .collect()
+
+        let mut plans = Vec::new();
+        let mut candidates = Vec::new();
+        for (_, trial) in values {
+            let plan = self.stages_with_seed(trial, 0);
+            let is_other_seed = self.searched_seed().is_some() && plans.contains(&plan);
+            if !is_other_seed {
+                plans.push(plan);
+                candidates.push(trial.number);
+            }
+            if candidates.len() == count {
+                break;
+            }
+        }
+        candidates
+    }
+
+    fn searched_seed(&self) -> Option<&Parameter> {
+        let mut parameters = self.spec.search.as_ref()?.space.parameters().iter();
+        parameters.find(|parameter| parameter.name == self.spec.seed_parameter())
+    }
+
+    /// The stages of a trial, with `seed` in place of a seed among its parameters.
+    fn stages_with_seed(&self, trial: &Trial, seed: u64) -> Vec<TrainingStage> {
+        let mut stages = self.past_stages(trial);
+        for stage in &mut stages {
+            if let Some(own) = stage.parameters.get_mut(self.spec.seed_parameter()) {
+                *own = Value::Int(seed.cast_signed());
+            }
+        }
+        stages
+    }
+
+    /// How far the repeats of a trial train. A user may have given the trial another length.
+    fn full_length(&self, number: u32) -> u64 {
+        match (self.own_epochs(number), self.trial(number)) {
+            (Some(epochs), Some(trial)) => trial.target_epoch.max(epochs.into()),
+            (_, trial) => self
+                .last_target()
+                .max(trial.map_or(0, |own| own.target_epoch)),
+        }
+    }
+
+    /// A new trial that trains as `candidate` did, with another seed.
+    fn add_repeat(&mut self, number: u32, candidate: &Trial, seed: u64, index: LogIndex) {
+        let stages = self.stages_with_seed(candidate, seed);
+        let last = stages.last().map(|last| last.parameters.clone());
+        let length = self.full_length(candidate.number);
+        self.add_trial(Trial::new(number, last.unwrap_or_default(), length, index));
+
+        // A program cannot stop at a step, so it gets all its epochs at its start.
+        if self.spec.has_own_loop() && stages.len() > 1 {
+            let own_epochs = self.own_epochs(candidate.number);
+            let record = self.training_record_mut(number);
+            record.stages = stages;
+            record.own_epochs = own_epochs;
+        }
     }
 
     fn feasible_value(&self, trial: &Trial) -> Option<f64> {
@@ -131,19 +191,26 @@ impl Sweep {
     }
 
     /// The seed of a round of repeats. All candidates get the same seeds, which are the numbers
-    /// that follow `train.seed`.
+    /// that follow `train.seed` and a list of searched seeds.
     pub(in crate::cluster) fn seed_of(&self, round: usize) -> u64 {
-        self.spec.train.seed.wrapping_add(1 + round as u64) & i64::MAX.unsigned_abs()
+        let searched = match self.searched_seed().map(|seed| &seed.range) {
+            Some(Range::Choice { values, .. }) => {
+                values.iter().filter_map(Value::as_f64).fold(0.0, f64::max) as u64
+            }
+            _ => 0,
+        };
+        let last = self.spec.train.seed.max(searched);
+        last.wrapping_add(1 + round as u64) & i64::MAX.unsigned_abs()
     }
 
     fn compare(&self, candidates: &[u32]) -> Option<CandidateComparison> {
         let seeds = self.spec.confirm()?.seeds as usize;
         let mut results = BTreeMap::new();
         for (number, repeat) in &self.edit_history.repeats {
-            // A repeat does not count if the sweep's epochs were raised after the repeat ran.
+            // A repeat does not count if its candidate has trained longer since.
             if let Some(trial) = self.trial(*number)
                 && trial.state.is_terminal()
-                && trial.target_epoch >= self.last_target()
+                && trial.target_epoch >= self.full_length(repeat.of)
             {
                 let value = match trial.state {
                     TrialState::Completed => self.feasible_value(&trial),
@@ -171,6 +238,7 @@ impl Cluster {
         first: u32,
         candidates: Vec<u32>,
         repeats: Vec<Repeat>,
+        with_stages: bool,
     ) -> Outcome {
         let index = self.applied;
         let sweep = self.sweep_mut(id)?;
@@ -195,9 +263,9 @@ impl Cluster {
             ));
         }
 
-        let parameters: Vec<_> = repeats
+        let originals: Vec<Trial> = repeats
             .iter()
-            .map(|repeat| Some(sweep.trial(repeat.of)?.parameters.clone()))
+            .map(|repeat| Some(sweep.trial(repeat.of)?.into_owned()))
             .collect::<Option<_>>()
             .ok_or(Refusal::NoSuchTrial)?;
 
@@ -209,8 +277,13 @@ impl Cluster {
         sweep.reason = Some("trains its best trials again with other seeds".to_owned());
         sweep.edit_history.candidates = candidates;
         let mut effects = Vec::new();
-        for ((number, repeat), parameters) in (first..).zip(repeats).zip(parameters) {
-            sweep.add_trial(Trial::new(number, parameters, sweep.last_target(), index));
+        for ((number, repeat), original) in (first..).zip(repeats).zip(originals) {
+            if with_stages {
+                sweep.add_repeat(number, &original, repeat.seed, index);
+            } else {
+                let length = sweep.last_target();
+                sweep.add_trial(Trial::new(number, original.parameters, length, index));
+            }
             sweep.edit_history.repeats.insert(number, repeat);
             // The scheduler does not compare ended trials at rungs, so it is told that the repeat
             // has ended.

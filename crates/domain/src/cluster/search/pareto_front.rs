@@ -61,21 +61,4 @@ impl Sweep {
         let has_model = trial.value.is_some() && self.value_of(trial) == trial.value;
         has_model && (!has_requirements || is_feasible)
     }
-
-    /// The best value, and the number of its trial. With several objectives, the result is the
-    /// trial on the Pareto front with the best first objective, since a dominated trial may have an
-    /// equally good first objective.
-    ///
-    /// After `search.confirm`, returns the winner's mean over all seeds, and the trial that has the
-    /// winner's model.
-    pub fn best_trial(&self) -> Option<(f64, u32)> {
-        if let Some(winner) = self.confirmed_best() {
-            return Some(winner);
-        }
-        let front = self.pareto_front().unwrap_or_default().into_iter();
-        let values = front.filter_map(|number| Some((self.trial(number)?.value?, number)));
-        let goal = self.spec.objective.goal;
-        let best = values.min_by(|(a, _), (b, _)| goal.order(*a, *b));
-        best.or_else(|| self.best_of_search())
-    }
 }

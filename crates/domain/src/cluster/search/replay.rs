@@ -1,6 +1,6 @@
 //! Lets a scheduler forget values that no longer count.
 
-use bonfire_search::{Ending, Event, Scheduler};
+use bonfire_search::{Ending, Event};
 
 use crate::cluster::{Sweep, Trial};
 use crate::id::LogIndex;
@@ -38,10 +38,8 @@ impl Sweep {
 
         let events = history.into_iter().map(|(_, _, event)| event);
         let kind = self.scheduler.kind();
-        let goal = self.spec.objective.goal;
-        let budget = self.scheduler.budget();
-        if let Ok(scheduler) = Scheduler::replay(kind, goal, budget, events, |_| false) {
-            self.scheduler = scheduler;
+        if let Ok(scheduler) = self.spec.new_scheduler(kind, self.scheduler.budget()) {
+            self.scheduler = scheduler.replay(events, |_| false);
         }
     }
 

@@ -12,7 +12,7 @@ use crate::messages::effect::Refusal;
 use crate::model::checkpoint::Checkpoint;
 use crate::model::fault::{AttemptEnd, Failure};
 use crate::numerics;
-use crate::spec::{Limits, TrainingStage};
+use crate::spec::{Limits, Period, TrainingStage};
 
 /// The topics of the warnings about a continuation that has not trained.
 const DAMAGED_START: &str = "damaged-checkpoint";
@@ -260,11 +260,35 @@ impl Sweep {
         steps
     }
 
+    /// The best checkpoint of a restarted program within the planned epochs. A later one may turn
+    /// out not to count.
+    pub(in crate::cluster) fn best_planned_checkpoint(&self, number: u32) -> Option<u64> {
+        let trial = self.live_trial(number)?;
+        self.training_count(trial)?.restored?;
+        let epochs = u64::from(self.planned_epochs(trial));
+        let last = trial.checkpoints.iter().rfind(|one| one.epoch <= epochs)?;
+        self.best_checkpoint_up_to(trial, last.step)
+    }
+
     /// Counts a new checkpoint for `checkpoint.keep.every`.
-    pub(in crate::cluster) fn count_save(&mut self, number: u32, step: u64) {
-        let Some(every) = self.spec.checkpoint.keep_every else {
+    pub(in crate::cluster) fn count_save(&mut self, number: u32, checkpoint: &Checkpoint) {
+        let policy = self.spec.checkpoint;
+        let Some(every) = policy.keep_every else {
             return;
         };
+        let Checkpoint { step, epoch, .. } = *checkpoint;
+        let last = self.live_trial(number).and_then(Trial::last_checkpoint);
+        let is_regular = match policy.every {
+            Period::Steps(steps) => step > 0 && step.is_multiple_of(steps),
+            Period::Epochs(epochs) => {
+                epoch > last.map_or(0, |last| last.epoch) && epoch.is_multiple_of(epochs.into())
+            }
+            Period::Never => true,
+        };
+        if policy.counts_regular_saves && self.spec.has_own_loop() && !is_regular {
+            return;
+        }
+
         let record = self.training_record_mut(number);
         record.saves_since_periodic += 1;
         if record.saves_since_periodic >= every {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bonfire_search::{Scheduler, SchedulerKind};
+use bonfire_search::SchedulerKind;
 
 use super::diagnostics::ProgramDiagnostics;
 use super::edit_history::EditHistory;
@@ -44,7 +44,8 @@ impl Cluster {
             .search
             .as_ref()
             .map_or(SchedulerKind::None, |s| s.scheduler);
-        let scheduler = Scheduler::new(kind, spec.objective.goal, spec.budget())
+        let scheduler = spec
+            .new_scheduler(kind, spec.budget())
             .map_err(|e| unreadable(e.to_string()))?;
         let sources = self.sources(&spec)?;
 

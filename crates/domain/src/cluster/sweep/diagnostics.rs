@@ -20,6 +20,9 @@ pub const UNTRAINED_EPOCH: &str = "untrained-epoch";
 /// The topics of the warnings that a program has different training rows or weights after a
 /// restart, or on another worker.
 const NOT_EXACT: [&str; 2] = ["rows-differ", "weights-differ"];
+/// The topics of the warnings that a setting has no effect on any trial, and on the listed trials.
+const IGNORED_BY_PROGRAM: [&str; 3] = ["unused-parameter", "ignored-setting", "separate-models"];
+const IGNORED_BY_TRIAL: [&str; 3] = ["learning-rate", "no-step", "virtual-shards"];
 /// With this topic, a hand-written burn loop says that it has restored only the variables that it
 /// names. Most such loops are right, so the sweep gets no warning.
 pub const UNCHECKED_STATE: &str = "unchecked-state";
@@ -82,6 +85,15 @@ impl Sweep {
     /// The warnings of the sweep, oldest first.
     pub fn warnings(&self) -> &[Warning] {
         &self.diagnostics.warnings
+    }
+
+    /// The warnings that a trial has trained with other settings than it was given.
+    pub fn caveats(&self, number: u32) -> impl Iterator<Item = &Warning> {
+        self.warnings().iter().filter(move |warning| {
+            let topic = warning.topic.as_str();
+            IGNORED_BY_PROGRAM.contains(&topic)
+                || (IGNORED_BY_TRIAL.contains(&topic) && warning.trials.contains(&number))
+        })
     }
 
     /// Whether a trial's weights come from a hand-written burn loop that has restarted.

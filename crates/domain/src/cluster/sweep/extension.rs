@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bonfire_search::{Ending, Event, Scheduler};
+use bonfire_search::{Ending, Event};
 
 use super::{Sweep, SweepState};
 use crate::cluster::trial::{Trial, TrialState};
@@ -260,12 +260,11 @@ impl Sweep {
         history.sort_by_key(|(index, number, _)| (*index, *number));
 
         let history = history.into_iter().map(|(_, _, event)| event);
-        let goal = self.spec.objective.goal;
-        let scheduler =
-            Scheduler::replay(kind, goal, budget, history, |n| speculative.contains(&n));
-        self.scheduler = scheduler.map_err(|error| Refusal::NotExtended {
+        let scheduler = self.spec.new_scheduler(kind, budget);
+        let scheduler = scheduler.map_err(|error| Refusal::NotExtended {
             problem: error.to_string(),
         })?;
+        self.scheduler = scheduler.replay(history, |n| speculative.contains(&n));
 
         self.tell_scheduler_if_no_trials_follow();
         let mut effects = Vec::new();

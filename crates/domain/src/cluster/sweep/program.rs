@@ -74,6 +74,13 @@ impl Sweep {
             .is_some_and(|(last, replaced)| last.started < replaced)
     }
 
+    /// The reason for the sweep to give up after trial `number` has ended, if its program reports
+    /// values that would choose a wrong winner.
+    pub(in crate::cluster) fn incomparable_values(&self, number: u32) -> Option<String> {
+        let reason = self.live_trial(number)?.incomparable_reason()?;
+        Some(format!("{}: {reason}", self.label_of(number)))
+    }
+
     /// The reason for the sweep to give up after trial `number` has ended, if the objective's name
     /// seems to be misspelt. Returns `None` while older trials run, since they may still report the
     /// objective.

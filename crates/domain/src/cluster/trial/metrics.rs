@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bonfire_search::{self as search, Event, Requirements};
 
 use super::Observation;
+use crate::cluster::Trial;
 use crate::cluster::sweep::Sweep;
 use crate::messages::effect::Refusal;
 use crate::model::metric::TEST_PREFIX;
@@ -347,21 +348,38 @@ impl Sweep {
     /// The step of a trial's best checkpoint. Checkpoints that violate `search.require` rank last.
     /// The checkpoint that a fork began from does not count, because its value is the parent's. If
     /// the objective uses the last or mean value, the best checkpoint is the last checkpoint.
-    pub fn best_checkpoint(&self, number: u32) -> Option<u64> {
-        let trial = self.trial(number)?;
+    pub(in crate::cluster) fn best_checkpoint(&self, number: u32) -> Option<u64> {
+        self.best_checkpoint_up_to(&*self.trial(number)?, u64::MAX)
+    }
+
+    pub(in crate::cluster) fn best_checkpoint_up_to(
+        &self,
+        trial: &Trial,
+        last_step: u64,
+    ) -> Option<u64> {
+        if self.spec.objective.trial_value() == TrialValue::Best {
+            return self.best_evaluated_checkpoint(trial, last_step);
+        }
+        let steps = trial.checkpoints.iter().map(|c| c.step);
+        steps
+            .filter(|step| *step <= last_step && !trial.has_inherited(*step))
+            .max()
+    }
+
+    pub(in crate::cluster) fn best_evaluated_checkpoint(
+        &self,
+        trial: &Trial,
+        last_step: u64,
+    ) -> Option<u64> {
         let goal = self.spec.objective.goal;
-        let metrics = self.metrics_of(number);
+        let metrics = self.metrics_of(trial.number);
         let is_infeasible =
             |step: u64| metrics.is_some_and(|metrics| !metrics.may_be_feasible_at(step));
-        let checkpoints = trial
+        let evaluated = trial
             .checkpoints
             .iter()
-            .filter(|c| !trial.has_inherited(c.step));
-        if self.spec.objective.trial_value() != TrialValue::Best {
-            return checkpoints.map(|c| c.step).max();
-        }
-
-        let evaluated = checkpoints.filter_map(|c| Some((c.step, c.value?)));
+            .filter(|c| c.step <= last_step && !trial.has_inherited(c.step))
+            .filter_map(|c| Some((c.step, c.value?)));
         let best = evaluated.min_by(|(a, a_value), (b, b_value)| {
             let by_feasibility = is_infeasible(*a).cmp(&is_infeasible(*b));
             by_feasibility.then(goal.order(*a_value, *b_value))

@@ -40,6 +40,12 @@ impl Sweep {
         (*attempt == trial.attempt).then_some(*count)
     }
 
+    /// Whether the program of any trial has continued from a checkpoint after a restart.
+    pub(in crate::cluster) fn has_restarts(&self) -> bool {
+        let mut counts = self.observed.counts.values();
+        counts.any(|(_, count)| count.restored.is_some())
+    }
+
     /// The time limit of the running attempt of a trial, in milliseconds.
     pub fn time_limit_ms(&self, trial: &Trial) -> Option<u64> {
         let earlier_limit = match self.observed.kept_limits.get(&trial.number) {

@@ -44,6 +44,15 @@ impl Sweep {
         Arc::make_mut(self.training.entry(number).or_default())
     }
 
+    /// The trials that users have forked from a trial.
+    pub(crate) fn forks_of(&self, parent: u32) -> impl Iterator<Item = u32> {
+        let later = self.training.range(parent + 1..).map(|(number, _)| *number);
+        later.filter(move |number| {
+            let origin = self.trial(*number).and_then(|trial| trial.parent);
+            origin.is_some_and(|(origin, _)| origin == parent)
+        })
+    }
+
     /// Whether any trial has other stages than the spec gives it.
     pub(crate) fn has_recorded_stages(&self) -> bool {
         self.training

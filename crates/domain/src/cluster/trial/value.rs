@@ -23,8 +23,9 @@ impl Sweep {
         let has_failed = trial.state == TrialState::Failed;
         let observations = trial.observations.iter();
         let value = match self.spec.objective.trial_value() {
+            _ if has_failed && trial.incomparable_reason().is_some() => return None,
             TrialValue::Best if has_failed => {
-                let step = self.best_checkpoint(trial.number)?;
+                let step = self.best_checkpoint_up_to(trial, u64::MAX)?;
                 trial.checkpoints.iter().find(|c| c.step == step)?.value?
             }
             TrialValue::Best => return trial.value,
@@ -40,6 +41,23 @@ impl Sweep {
             }
         };
         value.is_finite().then_some(value)
+    }
+
+    /// The value that a trial would have if it had ended at `last_step`.
+    pub(in crate::cluster) fn value_up_to(&self, trial: &Trial, last_step: u64) -> Option<f64> {
+        let metrics = self.metrics_of(trial.number);
+        let is_infeasible = metrics.and_then(TrialMetrics::is_feasible) == Some(false);
+        let mut cut = trial.clone();
+        cut.checkpoints.retain(|saved| saved.step <= last_step);
+        cut.observations.retain(|o| {
+            let may_count =
+                is_infeasible || metrics.is_none_or(|all| all.may_be_feasible_at(o.step));
+            o.step <= last_step && may_count
+        });
+
+        let values = cut.observations.iter().map(|o| o.value);
+        cut.value = values.min_by(|a, b| self.spec.objective.goal.order(*a, *b));
+        self.value_of(&cut)
     }
 
     /// The value of a trial, if the trial may win because its model meets the requirements.

@@ -207,7 +207,9 @@ fn with_a_larger_max_waiting_trials_keep_their_rungs_and_complete_ones_continue(
         .into_iter()
         .filter(|event| !matches!(event, Event::Ended { .. }));
     let longer = PAUSING.with_max(81);
-    let scheduler = Scheduler::replay(longer, Goal::Minimize, 81, history, |_| false).unwrap();
+    let scheduler = Scheduler::new(longer, Goal::Minimize, 81)
+        .unwrap()
+        .replay(history, |_| false);
     for (number, at) in (0..).zip(search.trained) {
         let expected = if at == MAX { (30, false) } else { (at, true) };
         let target = scheduler.target(number).unwrap();

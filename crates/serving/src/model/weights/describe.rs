@@ -7,7 +7,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::{
     DatasetManifest, Encoding, InputShape, Preparation, PreparedManifest,
 };
-use bonfire_domain::description::ModelDescription;
+use bonfire_domain::description::{ModelDescription, Results};
 use bonfire_domain::drift::BaselineColumn;
 use bonfire_domain::meaning::Accepted;
 use bonfire_domain::model::checkpoint::CheckpointManifest;
@@ -62,11 +62,25 @@ pub async fn describe(
         format: None,
         views: BTreeMap::new(),
         program: None,
+        weights_digest: None,
+        results: results(document, trial),
         unknown: Map::new(),
     };
     statistics::keep_used(&mut description);
     dependencies::record(client, &mut description).await?;
     Ok(description)
+}
+
+/// `None` if the checkpoint is not the best of its sweep, or there is nothing to add to its value.
+fn results(document: &CheckpointDocument, trial: &TrialDocument) -> Option<Results> {
+    let best = trial.as_best.as_ref()?;
+    let results = Results {
+        mean: best.confirmed.map(|confirmed| confirmed.mean),
+        test: best.test.clone(),
+        caveats: best.caveats.clone(),
+    };
+    let is_best = best.checkpoint.as_ref() == Some(&document.checkpoint);
+    (is_best && results != Results::default()).then_some(results)
 }
 
 /// The input of the whole model. If only a head was trained, the prepared rows have its features

@@ -57,7 +57,7 @@ pub(super) fn find(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
         }
     }
 
-    if split.stratify
+    if split.is_stratified()
         && (split.folds == 0 || split.by != SplitBy::Group || task != Task::Classification)
     {
         let message = "only has an effect on a classification with data.split.folds and data.split.by: group; remove it";

@@ -117,12 +117,18 @@ pub(in super::super) const FIELDS: &[Field] = &[
         "number of folds for cross-validation: a trial trains one model per fold and reports the mean of their metrics",
         accessors!(data?.split.folds),
     ),
-    Field::custom(
+    Field::new(
         "data.split.stratify",
         FieldType::Bool,
-        "with folds by group: each fold gets about the same share of each class, as folds by row always do; default: false",
-        |s| s.has_stratified_groups().then_some(true.into()),
-        accessors!(data?.split.stratify).1,
+        "with folds by group: each fold gets about the same share of each class, as folds by row always do; default: true",
+        accessors!(data?.split.stratify),
+    ),
+    Field::custom(
+        "data.split.copies_together",
+        FieldType::Bool,
+        "in a random split, equal rows get the same part. A submission sets it if it finds more copies than chance explains",
+        |s| s.data.as_ref()?.split.copies_together.then_some(true.into()),
+        accessors!(data?.split.copies_together).1,
     ),
     Field::new(
         "data.split.by",

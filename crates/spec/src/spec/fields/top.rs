@@ -200,9 +200,12 @@ pub(in super::super) const TAIL: &[Field] = &[
     Field::custom(
         "checkpoint.keep.every",
         FieldType::Or("none", &FieldType::int(1, 1_000_000)),
-        "also keep every Nth checkpoint that a trial saves, to go back to after a divergence; default: none",
+        "also keep every Nth regular checkpoint of a trial, to go back to after a divergence; default: none",
         |s| get(&s.checkpoint.keep_every?),
-        accessors!(checkpoint.keep_every).1,
+        |s, value| {
+            accessors!(checkpoint.keep_every).1(s, value);
+            s.checkpoint.counts_regular_saves = s.checkpoint.keep_every.is_some();
+        },
     ),
     Field::custom(
         "checkpoint.keep.trials",

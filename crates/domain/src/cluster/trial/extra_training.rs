@@ -8,11 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bonfire_search::{Assignment, Value};
 use serde::{Deserialize, Serialize};
 
-use super::WarningDocument;
 use crate::cluster::{Sweep, Trial, TrialState};
 use crate::model::training_count::TrainingCount;
 
-const TOPIC: &str = "extra-training";
 /// If this many undisturbed trials all have one length, the script is taken not to stop early.
 const PEERS_FOR_FIXED_LENGTH: usize = 3;
 
@@ -279,7 +277,7 @@ fn free_parameters(peers: &[Peer], unit: TrainingUnit) -> BTreeSet<String> {
 }
 
 /// Decides the marks of a sweep's trials. Reads the other trials only if a trial has restarted.
-pub(super) struct ExtraTrainingMarks<'a> {
+pub(crate) struct ExtraTrainingMarks<'a> {
     sweep: &'a Sweep,
     baseline: Option<Baseline>,
 }
@@ -300,21 +298,26 @@ impl<'a> ExtraTrainingMarks<'a> {
     }
 }
 
-/// The warning that the best trial has the mark.
-pub(super) fn winner_warning(sweep: &Sweep) -> Option<WarningDocument> {
-    let (_, number) = sweep.best_trial()?;
-    let trial = sweep.trial(number)?;
-    let extra = ExtraTrainingMarks::new(sweep).of(&trial)?;
-    let text = format!(
-        "this best trial was restarted, and has trained longer: {}. So its value may be due to the restart, and not to its \
-         parameters. Let the script continue its count from the checkpoint and stop at its usual end, or set checkpoint.resume: false",
-        extra.describe()
-    );
-    Some(WarningDocument {
-        topic: TOPIC.to_owned(),
-        text,
-        trials: vec![sweep.label_of(number)],
-    })
+impl ExtraTraining {
+    /// The last step of a marked trial that is certainly within the usual length. If the program's
+    /// epochs do not show that, only the training before the first restart is certain.
+    pub(crate) fn last_fair_step(&self, sweep: &Sweep, trial: &Trial) -> u64 {
+        let count = sweep.training_count(trial).unwrap_or_default();
+        let usual_epochs = match self.unit {
+            TrainingUnit::Epoch => Some(self.expected),
+            _ => trial
+                .epochs()
+                .checked_mul(self.expected)
+                .map(|all| all / self.trained.max(1)),
+        };
+        let has_counted_on = count.total.epochs.is_some_and(|own| own <= trial.epochs());
+        if let Some(epochs) = usual_epochs.filter(|_| has_counted_on) {
+            let fair = trial.observations.iter().filter(|o| o.epoch <= epochs);
+            return fair.map(|o| o.step).max().unwrap_or(0);
+        }
+        let mut starts = trial.history.iter().map(|record| record.from_step);
+        starts.find(|step| *step > 0).unwrap_or(0)
+    }
 }
 
 #[cfg(test)]
