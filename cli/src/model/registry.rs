@@ -140,7 +140,12 @@ pub async fn store_files(
 
     trained.store_image(client, &folder).await?;
     let trial = trained.description.trial.as_str();
-    let value = json!(trained.description.value).to_string();
+    let results = trained.description.results.clone().unwrap_or_default();
+    let value = json!(results.mean.or(trained.description.value)).to_string();
+    let test = results
+        .test
+        .iter()
+        .map(|(name, value)| (name.clone(), value.to_string()));
     let tags = [
         ("bonfire.trial", trial.to_owned()),
         ("bonfire.value", value),
@@ -150,7 +155,11 @@ pub async fn store_files(
     Ok(Package {
         source: format!("mlflow-artifacts:/{folder}"),
         run: run_id(trial),
-        tags: tags.map(|(key, value)| (key.to_owned(), value)).into(),
+        tags: tags
+            .map(|(key, value)| (key.to_owned(), value))
+            .into_iter()
+            .chain(test)
+            .collect(),
         other_classes: None,
     })
 }

@@ -8,7 +8,8 @@ use bonfire_client::{Client, Error, REFIT_OF, documents, text};
 use bonfire_domain::Digest;
 use bonfire_domain::admission::Notices;
 use bonfire_domain::spec::{
-    ModelSpec, Notify, Period, Spec, SplitBy, TrainingStage, is_hidden_address, value_from_json,
+    ModelSpec, Notify, Period, Spec, SplitBy, TrainingStage, TrialValue, is_hidden_address,
+    value_from_json,
 };
 use bonfire_domain::view::{CheckpointDocument, TrialDocument};
 use bonfire_serving::model::weights::prepared;
@@ -37,6 +38,10 @@ pub async fn refit(global: &Global, args: &RefitTrial) -> Outcome {
         let best = documents::checkpoint(fleet, &args.trial, !args.trial.contains('@')).await?;
         let trial = documents::trial(fleet, &best.trial).await?;
         let spec = spec_of(&trial.at_step(best.step))?;
+        if best.step == 0 {
+            let text = format!("{} was best before its first step, so a refit has nothing to train", best.trial);
+            return Err(Error::invalid(text).hint("use it as it is, or train it with a lower learning rate"));
+        }
         // No number of epochs suits all networks.
         if follows_time(&spec) && !spec.model.is_trees() && 2 * best.epoch < u64::from(spec.train.epochs) {
             notices(&[format!(
@@ -139,6 +144,8 @@ async fn with_stages(
             parameters: parameters.collect(),
         });
     }
+    // Each stage ends with an evaluation, but only the last one has the whole training.
+    spec.objective.value = Some(TrialValue::Last);
     if let Some(last) = spec.continuation.stages.last_mut() {
         // The best checkpoint may be in the middle of the stage's first epoch.
         spec.train.epochs = spec

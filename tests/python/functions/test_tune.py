@@ -232,8 +232,8 @@ def test_what_trials_would_not_see_is_pointed_out(bonfire, capsys, monkeypatch):
         yield x
 
     sweep = bonfire.tune(returns, {"x": [1]}, spec={"env": ["SCALE_B"]}, quiet=True, **GRID)
-    first, second = [line for line in capsys.readouterr().err.splitlines() if line.startswith("warning")]
-    assert "what it returns does not count" in first and "SCALE_A" in second and values(sweep) == [5]
+    [warning] = [line for line in capsys.readouterr().err.splitlines() if line.startswith("warning")]
+    assert "what it returns does not count" in warning and values(sweep) == [5]
     with pytest.raises(LookupError, match=r"checkpoint\(\) gives"):
         sweep.files()
     bonfire.tune(only_yields, {"x": [1]}, quiet=True, **GRID)

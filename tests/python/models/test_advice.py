@@ -100,12 +100,13 @@ def test_folds_by_group_that_lack_a_class_are_named_and_can_be_stratified(here):
     )
     write_spec(here, rows)
     run = ["run", "t.yaml", "--set=model.kind=trees", "--set=train.epochs=20", "--set=search.objective.metric=valid.f1"]
-    run.append("--set=data.split={by: group, column: patient, folds: 5}")
+    run.append("--set=data.split={by: group, column: patient, folds: 5, stratify: false}")
     line = note(here.run(*run), "of 5 have no validation rows", '"1"')
     # The model makes no mistake, so only folds without the class lower the mean.
     named = len(re.findall(r"\d", line.split(" of 5")[0].split("folds")[-1]))
     assert here.json("trial", "show", "last")["value"] == pytest.approx(1 - named / 5)
-    run.append(setting(line))
+    assert setting(line) == "--set=data.split.stratify=true"
+    run[-1] = run[-1].replace(", stratify: false", "")
     assert "no validation rows" not in here.run(*run)
     assert here.json("trial", "show", "last")["value"] == 1
     line = note(here.run(*run, "--set=data.split.folds=7"), "of 7 has no validation rows")

@@ -63,7 +63,7 @@ def test_a_search_gets_more_epochs_only_if_its_schedule_stays(here, schedule):
     here.run("run", "s.yaml")
     here.write(search=grid(0.01, 0.02), schedule=schedule, train={"epochs": 8})
     if not schedule:
-        assert "would not be that of a new search" in here.refusal("run", "s.yaml", "--resume")
+        assert "would not be that of a new search" in here.attempt("run", "s.yaml", "--resume").stderr
         return
 
     def values():

@@ -105,7 +105,7 @@ def test_what_cannot_be_matched_is_refused_before_any_training(here):
     here.exported()
     (here.path / "alone.safetensors").write_bytes(here.exported())
     (here.path / "cut.safetensors").write_bytes(here.exported()[:-9])
-    (here.path / "cut.json").write_text(json.dumps(here.description()))
+    (here.path / "cut.json").write_text(json.dumps(here.description() | {"weights_digest": None}))
     rows(60).drop(columns="x1").to_csv(here.path / "few.csv", index=False)
     for setting, part in [
         ("data.dataset=few.csv", '"x1", which the rows lack'),

@@ -121,6 +121,7 @@ def test_a_refit_goes_through_the_stages_of_a_fork(here):
     here.run("trial", "refit", "last/1@32")
     stages = here.show("last")["stages"]
     assert [(one["from_step"], one["parameters"]) for one in stages] == [(0, {}), (20, {"optimizer.lr": 0.0005})]
+    assert here.show("last")["best_checkpoint"].endswith("@40")
 
 
 def test_a_single_training_can_have_a_patience(here):
@@ -152,6 +153,10 @@ def test_a_warm_start_is_not_validated_on_the_rows_of_its_source(here):
     here.run("run", "s.yaml", "--name=warm", *more)
     assert value_of_best(here) < 0.75
 
+    pd.concat([noise(640)[620:], table]).to_csv(here.path / "all.csv", index=False)
+    here.run("run", "s.yaml", "--name=third", *more, "--set=model.from=warm")
+    assert "trained on" in here.run("evaluate", "warm", "all.csv") and value_of_best(here) < 0.8
+
     table[20:60].to_csv(here.path / "all.csv", index=False)
     assert "too few to validate on" in here.refusal("run", "s.yaml", "--name=old", *more)
 
@@ -162,6 +167,7 @@ def test_a_warm_start_keeps_its_source_if_training_makes_it_worse(here):
     value, weights = value_of_best(here), here.exported("best")
     here.run("run", "s.yaml", "--name=warm", "--set=model.from=s", "--set=optimizer.lr=1")
     assert (value_of_best(here), here.exported("best")) == (value, weights)
+    assert "nothing to train" in here.refusal("trial", "refit", "best")
     here.run("trial", "fork", "last/0@0", "--set=optimizer.lr=0.001")
     assert here.show("last/1")["state"] == "completed"
 

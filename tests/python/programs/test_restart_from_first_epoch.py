@@ -46,7 +46,7 @@ def test_only_a_script_that_trains_its_first_epoch_again_is_marked(tmp_path, has
     trial = json.loads(commands_in(tmp_path)("trial", "show", "best", "-o", "json"))
     epochs = 4 if begins_again else 3
     assert [attempt["from_step"] for attempt in trial["attempt_history"]] == [0, 1]
-    assert (trial["value"], trial["trained"]["epochs"]) == (0.9 ** (2 * epochs), epochs)
+    assert (trial["value"], trial["trained"]["epochs"]) == (0.9 ** (2 if begins_again else 6), epochs)
     mark = {"unit": "epoch", "trained": 4, "expected": 3}
     assert trial.get("extra_training") == (mark if begins_again else None)
 

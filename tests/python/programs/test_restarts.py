@@ -76,8 +76,10 @@ def test_training_that_a_restart_has_added_is_marked_and_does_not_count(tmp_path
     bonfire = commands_in(tmp_path)
     assert f"{restarted['trial']} trained longer after a restart: {mark}" in bonfire("sweep", "show", "last")
     assert mark in bonfire("trial", "show", restarted["trial"])
-    assert (sweep["best"]["parameters"]["lr"], restarted["value"]) == (0.11, 0.9**12)
-    assert exported_steps(tmp_path, restarted["trial"]) == 12
+    # If the epochs begin again, only the training before the restart is known to be fair.
+    steps = 12 if epochs == TRAINS_MORE else 6
+    assert (sweep["best"]["parameters"]["lr"], restarted["value"]) == (0.11, 0.9**steps)
+    assert exported_steps(tmp_path, "best") == 12
 
 
 def test_an_honest_restart_is_not_marked_and_each_checkpoint_has_its_steps(tmp_path):

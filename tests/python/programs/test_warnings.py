@@ -95,8 +95,9 @@ def test_a_range_from_0_to_1_gets_a_warning_and_a_summary_does_not_count(tmp_pat
     assert [trial["value"] for trial in sweep["trials"]] == [2, 2]
 
 
-def test_the_first_trial_with_folds_as_epochs_fails_its_search(tmp_path):
-    script = "for fold in 1 2 3; do for epoch in 1 2 3; do echo Epoch $epoch loss $0.$fold$epoch; done; done"
+@pytest.mark.parametrize("fold", ["for epoch in 1 2 3; do echo Epoch $epoch loss $0.$k; done", "echo Fold $k: loss $k"])
+def test_the_first_trial_with_values_of_several_folds_fails_its_search(tmp_path, fold):
+    script = f"for k in 1 2 3; do {fold}; done"
     search = {**grid(x=[1, 2, 3]), "limit": {"parallel": 1}}
     write_spec(tmp_path, files=[], command=["sh", "-c", script, "{x}"], metrics=PRINTED, search=search)
     done = subprocess.run([BONFIRE, "run", "tune.yaml"], cwd=tmp_path, capture_output=True, text=True)

@@ -63,7 +63,7 @@ def test_trials_can_be_sorted_with_the_keyboard(server, page):
     trials = page.get_by_role("table", name="Trials")
     numbers = trials.locator("tbody td:nth-child(2)").all_inner_texts()
     assert numbers == [str(number) for number in range(6)]
-    values = trials.locator("tbody td:nth-child(4)").all_inner_texts()
+    values = trials.locator("tbody td:nth-child(5)").all_inner_texts()
     expected = [trial["value"] for trial in sweep["trials"]]
     assert [float(value) for value in values] == pytest.approx(expected, rel=1e-4)
 

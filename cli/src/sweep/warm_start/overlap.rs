@@ -46,15 +46,17 @@ pub(super) async fn keep_out(
     let name = &source.name;
     let warnings = &mut submission.notices.warnings;
     let found = count(client, source, spec, dataset).await;
-    let is_second_hand = source.spec.is_warm_start();
     let why_unknown = match &found {
-        Ok(_) => is_second_hand.then_some("it has itself started from another model"),
+        Ok(_) if source.spec.is_warm_start() => {
+            Some("it has itself started from another model, whose rows are not compared")
+        }
+        Ok(_) => None,
         Err(why) => Some(*why),
     };
+    warnings.extend(why_unknown.map(|why| format!(
+        "it cannot be known whether {name} was trained on validation rows, because {why}. If so, the results will be {CONSEQUENCE}"
+    )));
     let Some(overlap) = found.ok().filter(|overlap| !overlap.parts.is_empty()) else {
-        warnings.extend(why_unknown.map(|why| format!(
-            "it cannot be known whether {name} was trained on validation rows, because {why}. If so, the results will be {CONSEQUENCE}"
-        )));
         return Ok(());
     };
 
@@ -111,7 +113,9 @@ async fn count(
         return Ok(Overlap::default());
     };
     // With folds, the later folds validate on the training rows of the first.
-    let has_same_rows = source.dataset == Some(dataset.version) && old.valid == new.valid;
+    let has_same_rows = source.dataset == Some(dataset.version)
+        && old.valid == new.valid
+        && !source.spec.is_warm_start();
     if has_same_rows && old.split == new.split && old.missing == new.missing && new.split.folds == 0
     {
         return Ok(Overlap::default());

@@ -14,7 +14,7 @@ const isReserved = (key) => /^(bonfire|mlflow)\./.test(key);
 
 export function notesCard(run) {
   const [note, isOpen] = [run.tags.get(NOTE), mayChange(run.owner) && run.state !== "deleted"];
-  const tags = [...run.tags].filter(([key]) => !ELSEWHERE.test(key));
+  const tags = [...run.tags].filter(([key]) => !ELSEWHERE.test(key) && key !== "bonfire.pauses");
   const change = (verb, key, value) => call(`${MLFLOW}/runs/${verb}-tag`, { run_id: run.id, key, value });
   const submit = (action) => (event) => {
     event.preventDefault();

@@ -119,7 +119,8 @@ export function runSeconds(run) {
 /** The name of a run, with its colour if it is one of the runs in the charts. */
 export function runName(run, plotted = []) {
   const index = plotted.indexOf(run.id);
-  return [index >= 0 && swatch(colour(index)), link(run.href, run.name)];
+  const excluded = run.tags?.get("bonfire.excluded");
+  return [index >= 0 && swatch(colour(index)), link(run.href, run.name), excluded && h("span", { class: "quiet" }, ` ${excluded}`)];
 }
 
 /** The columns of every list of runs. Their IDs are the names by which the coordinator sorts. */

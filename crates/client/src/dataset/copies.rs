@@ -123,11 +123,19 @@ pub async fn fingerprints(
     valid: Option<&DatasetManifest>,
     folder: &Path,
 ) -> Result<Fingerprints, Error> {
-    let Some(preparation) = Preparation::of(spec, dataset.version) else {
+    let Some(mut preparation) = Preparation::of(spec, dataset.version) else {
         return Ok(Fingerprints::default());
     };
     for version in std::iter::once(dataset).chain(valid) {
         files::fetch(client, version, folder).await?;
+    }
+    // The layout of a warm start's source decides about the split. Before the submission, the fleet
+    // does not have it yet, and it names no rows.
+    if let Some(layout) = preparation.source {
+        let to = files::path(folder, &layout.digest);
+        if files::fetch_file(client, layout.digest, &to).await.is_err() {
+            preparation.source = None;
+        }
     }
     let blob = |digest: &_| files::path(folder, digest);
     Ok(bonfire_data::fingerprints(

@@ -36,11 +36,6 @@ pub fn fingerprints(
     preparation: &Preparation,
     blob: BlobPath<'_>,
 ) -> Result<Fingerprints, DataError> {
-    // The layout of a warm start's source is not among the blobs.
-    let preparation = &Preparation {
-        source: None,
-        ..preparation.clone()
-    };
     let job = PrepareRequest {
         dataset,
         preparation,

@@ -15,7 +15,7 @@ use crate::id::{LogIndex, SweepId, WallMs};
 use crate::messages::command::{Command, SweepAction, TrialAction};
 use crate::messages::effect::{Effect, Refusal};
 use crate::model::reason::describe_edit;
-use crate::spec::{Limits, Spec};
+use crate::spec::{Limits, Period, Spec};
 use crate::view::selector::{self, SelectError};
 
 /// Maximum length of an edit in the history of a sweep.
@@ -146,12 +146,22 @@ fn check_fair_extension(sweep: &Sweep, raised: &Spec) -> Result<(), PlanError> {
             .any(|trial| !trial.checkpoints.is_empty())
     };
 
+    // A trial is also evaluated at its end, where a longer one may not be.
+    let has_extra_value = raised.has_own_loop()
+        && !matches!(raised.train.evaluate, Period::Epochs(every) if sweep.spec.train.epochs.is_multiple_of(every));
+    let why = if has_schedule {
+        "had a learning rate schedule for"
+    } else {
+        "been evaluated after"
+    };
+
     let epochs = raised.train.epochs;
-    if epochs == sweep.spec.train.epochs || !has_rivals || !has_schedule || !has_trained() {
+    let is_fair = !has_rivals || !(has_schedule || has_extra_value);
+    if epochs == sweep.spec.train.epochs || is_fair || !has_trained() {
         return Ok(());
     }
     let problem = format!(
-        "its trials have had a learning rate schedule for {} epochs, so their ranking after {epochs} would not be that of a new search. \
+        "its trials have {why} {} epochs, so their ranking after {epochs} would not be that of a new search. \
          Start one with bonfire run SPEC, without --resume; or train the winner on with bonfire trial resume best --epochs {epochs}",
         sweep.spec.train.epochs
     );

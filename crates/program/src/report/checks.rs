@@ -12,7 +12,7 @@ use bonfire_domain::cluster::{UNCHECKED_STATE, UNTRAINED_EPOCH};
 use bonfire_domain::messages::order::{FirstEpoch, StartOrder};
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::search::SchedulerKind;
-use bonfire_domain::spec::Spec;
+use bonfire_domain::spec::{Spec, TrialValue};
 use bonfire_domain::view::SEVERAL_MODELS;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
@@ -37,6 +37,8 @@ pub struct SanityChecks {
     warned_topics: BTreeSet<String>,
     /// Whether the trial competes with others.
     has_rivals: bool,
+    /// Whether the search takes the mean of a trial's values.
+    is_mean: bool,
     /// Why the trial's value would make a wrong winner.
     incomparable: Option<String>,
     /// Whether a scheduler compares trials by their epochs.
@@ -57,6 +59,8 @@ pub struct SanityChecks {
     is_first_trained: bool,
     /// Whether the last value came without an epoch.
     is_epoch_counted: bool,
+    /// The fold of the objective's first value, if the program names one.
+    first_fold: Option<f64>,
     /// See [`ProgramNote::Summary`].
     summary: Option<Summary>,
     /// See [`ProgramNote::Unconfigured`].
@@ -79,6 +83,7 @@ impl SanityChecks {
         let from = order.from.as_ref();
         SanityChecks {
             has_rivals: sweep.compares_trials(),
+            is_mean: sweep.is_mean_over_instances(),
             has_scheduler: !matches!(scheduler, None | Some(SchedulerKind::None)),
             from_zero,
             restart: from.map(|from| RestartDetector::new(from.epoch, from.step)),
@@ -137,6 +142,9 @@ impl ReportReader<'_> {
             self.warn("begins-anew", &text);
         }
         if has_value {
+            if let Some((_, fold)) = line.metrics.iter().find(|(name, _)| name == "fold") {
+                self.note_fold(*fold);
+            }
             self.checks.value_count += 1;
             self.checks.step_only_value_count += u64::from(
                 line.step.is_some() && line.epoch.is_none() && self.position.epoch == 0.0,
@@ -181,6 +189,20 @@ impl ReportReader<'_> {
                 "the last value of {objective} is from the line {line:?}, which looks like a summary, such as a test result: let the pattern in metrics match only the lines of the epochs"
             );
             self.reject_values("summary-value", text);
+        }
+    }
+
+    /// Takes the fold of a value of the objective.
+    fn note_fold(&mut self, fold: f64) {
+        let objective = &self.trial.spec.objective;
+        let is_first = *self.checks.first_fold.get_or_insert(fold) == fold;
+        if !is_first && objective.trial_value() == TrialValue::Best && !self.checks.is_mean {
+            let text = format!(
+                "{} has values of several folds, so the luckiest fold would give a trial its value: with one value for each fold, set search.objective.value: mean. \
+                 Otherwise report the mean of the folds under a name of its own, and make that the objective",
+                objective.metric
+            );
+            self.reject_values("several-trainings", text);
         }
     }
 
@@ -310,6 +332,7 @@ impl ReportReader<'_> {
                 self.checks.ignored_settings.retain(|name| *name != setting)
             }
             ProgramNote::Unconfigured(problem) => self.checks.unconfigured = problem,
+            ProgramNote::Fold(fold) => self.note_fold(fold),
             ProgramNote::Summary(line) => self.checks.summary = line,
             // Only the coordinator needs this note, which is no warning for the trial's log.
             ProgramNote::Warning(topic, text) if topic == UNCHECKED_STATE => {

@@ -62,6 +62,8 @@ pub enum ProgramNote {
     Optimizer(bool),
     /// The last printed line with the objective, if that line looks like a summary.
     Summary(Option<Summary>),
+    /// The next value of the objective is that of this fold.
+    Fold(f64),
     /// When the next line was read from the output.
     Time(Duration),
     /// When the next line was printed, as the hook knows.

@@ -191,6 +191,9 @@ impl PrintedMetricsRecorder {
         if let Some(objective) = objective {
             let number = |name| self.position.get(name).and_then(Value::as_f64);
             let before = without_speed(line, objective.start);
+            if let Some(fold) = fold_in(&before) {
+                lines += &format!("{}\n", json!({ "bonfire": { "fold": fold } }));
+            }
             let epoch_and_step = (number("epoch"), number("step"));
             let value = value_of(&line[objective]).as_f64();
             if let Some(found) = self.summary.add(line, &before, value, epoch_and_step) {
@@ -302,6 +305,15 @@ pub(super) fn without_colours(line: &str) -> String {
     let first = parts.next();
     let rest = parts.filter_map(|part| Some(part.split_once(|c: char| c.is_ascii_alphabetic())?.1));
     first.into_iter().chain(rest).collect()
+}
+
+/// The number in a text such as `Fold 2/5:` or `fold=2`.
+fn fold_in(text: &str) -> Option<u32> {
+    let mut words = text
+        .split(|c: char| !c.is_alphanumeric())
+        .filter(|word| !word.is_empty());
+    words.find(|word| word.eq_ignore_ascii_case("fold"))?;
+    words.next()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -226,6 +226,18 @@ fn checkpoint_of(
             return Some(step);
         }
     }
+    // A built-in trial evaluates the checkpoint from which it continues, if that has no value.
+    let has_value = |step: &u64| {
+        let mut observations = trial.observations.iter();
+        observations.any(|one| one.step == *step && Some(one.value) == value)
+    };
+    if sweep.spec.has_own_loop() {
+        let unrated = trial.checkpoints.iter().filter(|one| one.value.is_none());
+        if let Some(step) = unrated.map(|one| one.step).find(has_value) {
+            return Some(step);
+        }
+    }
+
     let fair = last_step.and_then(|step| sweep.best_checkpoint_up_to(trial, step));
     fair.or_else(|| sweep.best_checkpoint_up_to(trial, u64::MAX))
 }

@@ -14,6 +14,8 @@ use crate::model::fault::{AttemptEnd, Failure};
 use crate::numerics;
 use crate::spec::{Limits, Period, TrainingStage};
 
+/// So many trials are searched for one that shows the usual length.
+const PEERS_MAX: u32 = 16;
 /// The topics of the warnings about a continuation that has not trained.
 const DAMAGED_START: &str = "damaged-checkpoint";
 const NO_STEP: &str = "no-step";
@@ -260,12 +262,19 @@ impl Sweep {
         steps
     }
 
-    /// The best checkpoint of a restarted program within the planned epochs. A later one may turn
+    /// The best checkpoint of a restarted program within the usual epochs. A later one may turn
     /// out not to count.
     pub(in crate::cluster) fn best_planned_checkpoint(&self, number: u32) -> Option<u64> {
         let trial = self.live_trial(number)?;
         self.training_count(trial)?.restored?;
-        let epochs = u64::from(self.planned_epochs(trial));
+        let epochs = if self.spec.has_planned_length() {
+            u64::from(self.planned_epochs(trial))
+        } else {
+            let mut peers = (0..self.next.min(PEERS_MAX)).filter_map(|other| self.trial(other));
+            peers
+                .find(|peer| peer.state == TrialState::Completed && peer.history.len() == 1)?
+                .epochs()
+        };
         let last = trial.checkpoints.iter().rfind(|one| one.epoch <= epochs)?;
         self.best_checkpoint_up_to(trial, last.step)
     }
