@@ -356,6 +356,9 @@ pub struct ContinuedStep {
     /// Other ranges, as in `sweep edit`.
     pub edits: Vec<(String, String)>,
     pub submitted: bonfire_domain::model::step_settings::Submitted,
+    /// The completed tasks that run again.
+    #[serde(default)]
+    pub redone: Vec<u32>,
 }
 
 /// `POST /v1/steps/NAME/rows`: what the hand-over job of a step has imported, and the canonical

@@ -186,13 +186,15 @@ fn a_killed_program_goes_on_from_what_it_saved() {
 
     fleet.nothing_left();
     fs::write(&flag, "").unwrap();
-    fs::write(Path::new(&spec).with_file_name("new.py"), "").unwrap();
+    let path = Path::new(&spec).with_file_name("count.py");
+    fs::write(&path, "").unwrap();
+    let refused = fleet.run(["run", &spec, "--resume"]).exits(2).stderr;
+    assert!(refused.contains("count.py has changed"), "{refused}");
+    assert!(refused.contains("bonfire sweep resume"), "{refused}");
+
+    fs::write(&path, &script).unwrap();
+    fs::write(path.with_file_name("nohup.out"), "").unwrap();
     let resumed = fleet.run(["run", &spec, "--resume", "-o", "json"]).exits(0);
-    assert!(
-        resumed.stderr.contains("its original files"),
-        "{}",
-        resumed.stderr
-    );
     let document = resumed.json();
     assert_eq!(document["state"], "completed", "{document}");
     let log = log_of(&fleet, "last");

@@ -96,10 +96,14 @@ pub struct PlanArgs {
     /// steps that have changed or are unfinished
     #[arg(long, conflicts_with = "from_checkpoint")]
     pub resume: bool,
-    /// Run this step of a pipeline again, even if it is unchanged; implies --resume, and may be
-    /// repeated
+    /// Run this step of a pipeline again, even if it is unchanged. In place, its old checkpoints
+    /// are moved aside. Implies --resume, and may be repeated
     #[arg(long, value_name = "STEP", value_delimiter = ',')]
     pub rerun: Vec<String>,
+    /// Keep the results of this step if it is not known whether they are up to date; implies
+    /// --resume, and may be repeated
+    #[arg(long, value_name = "STEP", value_delimiter = ',')]
+    pub keep: Vec<String>,
     /// Print which steps of a pipeline would run and why, and start nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -107,12 +111,12 @@ pub struct PlanArgs {
 
 impl PlanArgs {
     pub fn resumes(&self) -> bool {
-        self.resume || !self.rerun.is_empty()
+        self.resume || !self.rerun.is_empty() || !self.keep.is_empty()
     }
 
     /// Whether an option is given that only steps have.
     pub fn is_for_steps(&self) -> bool {
-        self.dry_run || !self.rerun.is_empty()
+        self.dry_run || !self.rerun.is_empty() || !self.keep.is_empty()
     }
 }
 

@@ -142,6 +142,7 @@ async fn plan_and_create(
     let mut retries_left = files.len();
     loop {
         let plan = make_plan(front, args, files).await?;
+        plan.check()?;
         if starts_workers {
             for file in files.iter() {
                 if let Decision::Continues(sweep) = plan.decision(file) {
@@ -185,7 +186,6 @@ async fn dry_run(
     };
 
     let steps: Vec<PlannedStep> = files.iter().map(|file| plan.describe(file)).collect();
-    steps.iter().for_each(PlannedStep::warn_of_doubts);
     plan.note_removed_steps();
     print_result(&json!({ "steps": steps }), || {
         let lines: Vec<&str> = steps.iter().map(|step| step.text.as_str()).collect();
@@ -204,7 +204,7 @@ async fn make_plan(
     {
         if args.resumes() && last_step_left(front, file).await?.is_none() {
             let text = format!(
-                "{} has not run as a pipeline, so --rerun and --dry-run have no steps to judge",
+                "{} has not run as a pipeline, so --rerun, --keep and --dry-run have no steps to judge",
                 file.path.display()
             );
             let hint =
@@ -215,10 +215,7 @@ async fn make_plan(
     }
 
     front.kept = find_predecessors(Some(&front.link.fleet), files).await?;
-    if !args.resumes() {
-        return Ok(Resumption::fresh(files, "the command has no --resume"));
-    }
-    let plan = Resumption::of(front, files, &args.rerun).await?;
+    let plan = Resumption::of(front, files, args).await?;
     front.kept.extend(plan.sweeps().cloned());
     Ok(plan)
 }
@@ -280,7 +277,10 @@ async fn create(
         plan.complete(file, &mut step);
         body.steps.push(step);
     }
+    let (moved, moves) = plan.move_leftovers(files)?;
     let created = pipeline::submit(&front.link, &body).await?;
+    moved.confirm();
+    moves.iter().for_each(|line| note(line));
 
     let steps = new.iter().map(|file| file.spec.name.clone());
     names.extend(steps.zip(created.clone()));
@@ -294,7 +294,6 @@ async fn create(
     if args.resumes() {
         for step in files.iter().map(|file| plan.describe(file)) {
             note(&step.text);
-            step.warn_of_doubts();
         }
         plan.note_removed_steps();
     }

@@ -5,6 +5,7 @@ mod mismatch;
 pub(super) mod step;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use bonfire_client::dataset::feature;
 use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
@@ -16,15 +17,17 @@ use bonfire_domain::admission::completed;
 use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::spec::{Limits, Spec, SpecText};
-use bonfire_domain::view::SweepRow;
+use bonfire_domain::view::{SweepRow, SweepStatus};
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::{Action, Change, ControlSweep};
 
 use self::mismatch::Mismatch;
 use crate::connect::Link;
-use crate::output::{hint, note};
+use crate::output::note;
 use crate::sweep::foreground::{Ending, Foreground};
 use crate::sweep::{edit, learning_rate, run, spec, validate};
+
+const REPORTS: [&str; 4] = [".log", ".out", ".err", ".md"];
 
 /// A sweep with the same spec, except for some limits, the priority, the ranges of parameters and
 /// `search.confirm`.
@@ -76,10 +79,17 @@ async fn update(
     matched: Match,
 ) -> Result<SweepRow, Error> {
     let name = matched.row.sweep.clone();
-    if has_other_files(file, &matched.spec)? {
-        hint(&format!(
-            "{name} continues with its original files; to use the changed ones, leave out --resume"
-        ));
+    // `bonfire.tune` compares a function by itself, since equal functions may have other pickles.
+    let is_function = matched.spec.tracking.tags.contains_key("bonfire.call");
+    if !is_function && let Some(change) = changed_file(&front.link, file, &matched.spec).await? {
+        let flags = front.link.flags();
+        let keep = if matched.row.state == SweepStatus::Completed {
+            format!("to see its results: bonfire sweep show {name}{flags}")
+        } else {
+            format!("to continue with its stored files: bonfire sweep resume {name}{flags}")
+        };
+        let failure = Error::invalid(format!("{change} since {name} began"));
+        return Err(failure.hint(format!("for a new sweep, leave out --resume; {keep}")));
     }
 
     let is_same = !matched.adds_work();
@@ -174,17 +184,36 @@ pub async fn find_exact(
     Ok(matched.map(|matched| matched.row))
 }
 
-/// Whether the files of a program have changed since its sweep was submitted.
-fn has_other_files(file: &SpecFile, stored: &Spec) -> Result<bool, Error> {
-    let Some(program) = &stored.program else {
-        return Ok(false);
+/// Names a file of a program that has changed since its sweep was submitted. The spec, logs, notes
+/// and new files at the top of the project, such as exports, do not count.
+async fn changed_file(
+    link: &Link,
+    file: &SpecFile,
+    stored: &Spec,
+) -> Result<Option<String>, Error> {
+    let Some((program, old)) = stored
+        .program
+        .as_ref()
+        .and_then(|one| Some((one, one.archive?)))
+    else {
+        return Ok(None);
     };
+    let unreadable = |e| Error::failed(format!("cannot read the files of the command: {e}"));
     let files = file.program_files()?;
-    let current = (!files.is_empty())
-        .then(|| files.blob())
-        .transpose()
-        .map_err(|e| Error::failed(format!("cannot read the files of the command: {e}")))?;
-    Ok(current != program.archive)
+    if files.blob().map_err(unreadable)? == old {
+        return Ok(None);
+    }
+
+    let counts = |path: &Path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let is_named = program.command.iter().any(|word| word.contains(&*name));
+        let is_report = REPORTS.iter().any(|ending| name.ends_with(ending));
+        path.file_name() != file.path.file_name() && (is_named || !is_report)
+    };
+    let archive = link.fleet.blobs().get(old.digest, old.bytes).await?;
+    let differences = files.differences(&archive, false).map_err(unreadable)?;
+    let first = differences.into_iter().find(|(path, _)| counts(path));
+    Ok(first.map(|(path, how)| format!("{} {how}", path.display())))
 }
 
 /// The newest sweep with the same spec, or else the newest one with other limits, or else with

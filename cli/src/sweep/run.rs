@@ -272,7 +272,16 @@ pub async fn continue_sweep(front: &mut Foreground, row: &SweepRow) -> Result<En
     } else {
         front.start_workers(Some(&row.sweep)).await?;
     }
-    documents::control(&front.link.fleet, &row.sweep, SweepAction::Resume).await?;
+    let resumed = documents::control(&front.link.fleet, &row.sweep, SweepAction::Resume).await;
+    // A sweep that was running already may have ended by now.
+    if resumed.is_err()
+        && documents::find_sweep(&front.link.fleet, &row.sweep)
+            .await?
+            .state
+            .is_open()
+    {
+        resumed?;
+    }
     let sweep = &row.sweep;
     tell(
         &MessageKind::Resumed { sweep },

@@ -190,6 +190,12 @@ impl Rehearsal {
             }
         }
 
+        if !step.redone.is_empty() {
+            let tasks = step.redone;
+            self.add(control(StepAction::Redo { tasks }))
+                .map_err(CommandError::EditRefused)?;
+        }
+
         let submitted = step.submitted;
         self.add(control(StepAction::Continue { submitted }))
             .map_err(CommandError::EditRefused)?;

@@ -11,6 +11,7 @@ pub mod here;
 pub mod inputs;
 pub mod job;
 mod left_out;
+pub mod leftovers;
 pub mod members;
 pub mod named_files;
 pub mod old_rows;

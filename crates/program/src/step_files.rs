@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use bonfire_domain::model::arguments::{InputPlaceholders, command_of};
-use bonfire_domain::model::step_files::{FileReport, LISTED_MAX, OutputsInPlace};
+use bonfire_domain::model::step_files::{FileReport, LISTED_MAX, OutputsInPlace, path_in};
 use bonfire_domain::spec::{Program, Spec};
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
-use bonfire_store::listing::{list, listed_paths, named_paths, paths_in_env};
+use bonfire_store::listing::{list, list_project, listed_paths, named_paths, paths_in_env, stamp};
 
 use crate::here::keep_matches;
 
@@ -21,6 +21,8 @@ const OUTPUTS_OF_TASK_MAX: usize = 100;
 pub(super) struct StepFiles {
     named: BTreeSet<String>,
     listed: BTreeSet<String>,
+    /// The folder whose code is listed.
+    project: Option<String>,
     /// The roots that existed at the start.
     found: BTreeSet<String>,
     outputs_max: usize,
@@ -38,15 +40,18 @@ impl StepFiles {
         let inputs = InputPlaceholders::unfilled(sweep);
         let command = command_of(program, sweep, &trial.begin.order.parameters, None, &inputs);
         let mut named = named_paths(program, &command);
-        // A folder in a variable is often a cache that other programs change, too.
-        named.extend(
-            paths_in_env(program)
-                .into_iter()
-                .filter(|path| Path::new(path).is_file()),
-        );
+        named.extend(paths_in_env(program));
+
+        // One trial's listing is enough to see whether the code has changed since the sweep began.
+        let is_first = trial.begin.order.id.trial.number == 0;
+        let here = program.here.as_ref();
+        let project = here
+            .filter(|_| is_first && program.files == ["."])
+            .map(|here| here.folder.clone());
 
         let mut files = StepFiles {
             named,
+            project,
             listed: listed_paths(program),
             found: BTreeSet::new(),
             outputs_max: if sweep.search.is_some() {
@@ -85,18 +90,31 @@ impl StepFiles {
         kept.truncate(self.outputs_max);
         checkpoints.drain(..checkpoints.len().saturating_sub(self.outputs_max));
 
-        let outputs = Some(OutputsInPlace {
+        // With their sizes and times, `--resume` sees whether outputs were overwritten.
+        let mut report = self.report();
+        let recorded: BTreeSet<String> = report
+            .roots
+            .iter()
+            .flat_map(|(root, listing)| listing.files.keys().map(|name| path_in(root, name)))
+            .collect();
+        let only_checkpoint = checkpoints.first().filter(|_| checkpoints.len() == 1);
+        for path in kept
+            .iter()
+            .chain(only_checkpoint)
+            .filter(|path| !recorded.contains(*path))
+        {
+            if let Some(stamp) = stamp(Path::new(path), false) {
+                let listing = report.roots.entry(path.clone()).or_default();
+                listing.files.insert(String::new(), stamp);
+            }
+        }
+
+        report.outputs = Some(OutputsInPlace {
             kept,
             is_partial,
             checkpoints,
         });
-        send(
-            trial,
-            FileReport {
-                outputs,
-                ..self.report()
-            },
-        );
+        send(trial, report);
     }
 
     fn report(&self) -> FileReport {
@@ -121,6 +139,9 @@ impl StepFiles {
                 report.roots.insert(root.clone(), listing);
                 report.listed.extend(is_listed.then(|| root.clone()));
             }
+        }
+        if let Some(folder) = &self.project {
+            report.roots.insert(folder.clone(), list_project(folder));
         }
         report
     }

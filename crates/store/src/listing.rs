@@ -6,13 +6,16 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use bonfire_domain::Digest;
 use bonfire_domain::admission::paths::words;
-use bonfire_domain::model::step_files::{Listing, Stamp};
+use bonfire_domain::model::step_files::{ALL_FILES, LISTED_MAX, Listing, Stamp};
 use bonfire_domain::spec::Program;
 use ignore::WalkBuilder;
 
 use crate::credentials::{is_credentials, is_data_directory};
 
+/// The folder of a project to which the files of earlier runs are moved. Nothing deletes them.
+pub const EARLIER: &str = ".bonfire-earlier";
 /// Larger files are compared by size and time.
 const HASHED_FILE_BYTES_MAX: u64 = 16 << 20;
 /// So are the further files of a folder, after this many bytes.
@@ -22,6 +25,16 @@ const HASHED_FOLDER_BYTES_MAX: u64 = 64 << 20;
 const SYSTEM: [&str; 11] = [
     "/bin", "/dev", "/etc", "/lib", "/lib64", "/nix", "/proc", "/run", "/sbin", "/sys", "/usr",
 ];
+
+#[rustfmt::skip]
+const CODE: [&str; 14] = [
+    ".py", ".pyx", ".ipynb", ".sh", ".bash", ".R", ".jl", ".rs", ".c", ".cc", ".cpp", ".cu", ".lua", ".sql",
+];
+const SETTINGS: [&str; 7] = [".yaml", ".yml", ".toml", ".ini", ".cfg", ".gin", ".json"];
+
+pub fn is_code(path: &str) -> bool {
+    CODE.iter().any(|extension| path.ends_with(extension))
+}
 
 /// The words of a command that may be paths, in the order of the command.
 pub fn candidate_names(command: &[String]) -> Vec<String> {
@@ -84,7 +97,7 @@ pub fn paths_in_env(program: &Program) -> BTreeSet<String> {
 }
 
 /// The absolute paths of the `files` of a program in place. The default, `.`, names nothing, since
-/// the folder has the outputs of all steps.
+/// the folder has the outputs of all steps. [`list_project`] takes its place.
 pub fn listed_paths(program: &Program) -> BTreeSet<String> {
     let Some(here) = &program.here else {
         return BTreeSet::new();
@@ -116,33 +129,77 @@ pub fn list(root: &str, is_listed: bool, files_max: usize) -> Option<Listing> {
         return None;
     }
 
+    let mut listing = Listing::default();
+    let mut hashed_bytes = 0;
+    let mut all = blake3::Hasher::new();
+    for name in names_below(root, is_listed) {
+        let has_room = listing.files.len() < files_max;
+        let may_hash = has_room && hashed_bytes < HASHED_FOLDER_BYTES_MAX;
+        let path = if name.is_empty() {
+            root.to_owned()
+        } else {
+            root.join(&name)
+        };
+        let Some(stamp) = stamp(&path, may_hash) else {
+            continue;
+        };
+        all.update(format!("{name}\0{} {}\0", stamp.bytes, stamp.modified_ns).as_bytes());
+        if has_room {
+            hashed_bytes += stamp.digest.map_or(0, |_| stamp.bytes);
+            listing.files.insert(name, stamp);
+        } else {
+            listing.is_partial = true;
+        }
+    }
+
+    if listing.is_partial {
+        let stamp = Stamp {
+            bytes: 0,
+            modified_ns: 0,
+            digest: Some(Digest(*all.finalize().as_bytes())),
+        };
+        listing.files.insert(ALL_FILES.to_owned(), stamp);
+    }
+    Some(listing)
+}
+
+/// Lists the code and the settings of a project. If there are too many, those at its top come
+/// first, and the listing is partial if it lacks code.
+pub fn list_project(folder: &str) -> Listing {
+    let is_setting = |name: &str| SETTINGS.iter().any(|extension| name.ends_with(extension));
+    let names = names_below(Path::new(folder), true);
+    let mut names: Vec<String> = names
+        .filter(|name| is_code(name) || is_setting(name))
+        .collect();
+    names.sort_by_key(|name| (!is_code(name), name.matches('/').count()));
+
+    let is_partial = names.get(LISTED_MAX).is_some_and(|name| is_code(name));
+    let files = names.into_iter().take(LISTED_MAX).filter_map(|name| {
+        let stamp = stamp(&Path::new(folder).join(&name), true)?;
+        Some((name, stamp))
+    });
+    Listing {
+        files: files.collect(),
+        is_partial,
+    }
+}
+
+/// The paths of a folder's entries at any depth, in a fixed order. The first is the empty one.
+pub fn names_below(root: &Path, follows_ignore_files: bool) -> impl Iterator<Item = String> {
     let mut walk = WalkBuilder::new(root);
     walk.standard_filters(false)
         .follow_links(true)
         .sort_by_file_name(Ord::cmp)
         .filter_entry(|entry| entry.depth() == 0 || !is_left_out(entry.path()));
-    if is_listed {
+    if follows_ignore_files {
         walk.git_ignore(true)
             .require_git(false)
             .add_custom_ignore_filename(".bonfireignore");
     }
-
-    let mut listing = Listing::default();
-    let mut hashed_bytes = 0;
-    for entry in walk.build().flatten() {
-        let name = entry.path().strip_prefix(root).ok().and_then(Path::to_str);
-        let may_hash = hashed_bytes < HASHED_FOLDER_BYTES_MAX;
-        let Some((name, stamp)) = name.zip(stamp(entry.path(), may_hash)) else {
-            continue;
-        };
-        if listing.files.len() >= files_max {
-            listing.is_partial = true;
-            break;
-        }
-        hashed_bytes += stamp.digest.map_or(0, |_| stamp.bytes);
-        listing.files.insert(name.to_owned(), stamp);
-    }
-    Some(listing)
+    walk.build().flatten().filter_map(move |entry| {
+        let name = entry.path().strip_prefix(root).ok()?;
+        name.to_str().map(str::to_owned)
+    })
 }
 
 /// `None` unless the path is a file.
@@ -166,6 +223,7 @@ fn is_left_out(path: &Path) -> bool {
     let is_environment = || path.join("pyvenv.cfg").exists() || path.join("conda-meta").is_dir();
     path.ends_with(".git")
         || path.ends_with("__pycache__")
+        || path.ends_with(EARLIER)
         || is_credentials(path)
         || (path.is_dir() && (is_data_directory(path) || is_environment()))
 }

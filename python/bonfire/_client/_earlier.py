@@ -114,6 +114,10 @@ class Earlier:
                 found.append(record)
         return found
 
+    def newest(self, record: Record) -> str:
+        """The name of the newest sweep with this record."""
+        return str(next(r["sweep"] for r in self.rows if Record.of(r) == record))
+
     def resume(self, arguments: list[str]) -> Document | None:
         """The sweep of a spec at its end; None if a new one is needed."""
         call = self.run.call(["--resume", *arguments])

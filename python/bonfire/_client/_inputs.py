@@ -31,8 +31,15 @@ def journals(connection: Connection) -> Path | None:
     return None if connection.is_remote else connection.data / "opened"
 
 
-def doubts(sweep: Document, inputs: Inputs, folder: Path | None) -> Iterator[str]:
-    """Why the values in this sweep may not be those of the present call. folder: that of `journals`."""
+class Comparison(NamedTuple):
+    """Why the values in a sweep may not be those of the present call."""
+
+    change: str | None
+    doubt: str | None
+
+
+def compare(sweep: Document, inputs: Inputs, folder: Path | None) -> Comparison:
+    """folder: that of `journals`."""
     name, record = sweep["sweep"], Record.of(sweep)
     changed, unknown = set(), set(inputs.unknown)
     for path, stamp in _entries(record, folder and folder / name):
@@ -46,11 +53,10 @@ def doubts(sweep: Document, inputs: Inputs, folder: Path | None) -> Iterator[str
     for warning in sweep.get("warnings", ()):
         if warning["topic"] == _opened.TOPIC:
             unknown.add(warning["text"].removeprefix(_opened.CANNOT_COMPARE))
-    if changed:
-        verb = "has" if len(changed) == 1 else "have"
-        yield f"{_listed(changed)} {verb} changed since {name} began, so its values may be outdated"
-    if unknown:
-        yield f"the values of {name} may be outdated, because {_opened.CANNOT_COMPARE}{_listed(unknown)}"
+    verb = "has" if len(changed) == 1 else "have"
+    change = f"{_listed(changed)} {verb} changed since {name} began"
+    doubt = f"the values of {name} may be outdated, because {_opened.CANNOT_COMPARE}{_listed(unknown)}"
+    return Comparison(change if changed else None, doubt if unknown else None)
 
 
 def mixture(sweep: Document, folder: Path | None) -> Iterator[str]:

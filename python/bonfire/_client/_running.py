@@ -150,7 +150,7 @@ class Run:
             return
         if self._hides_spec:
             text = text.replace(*_FOR_FUNCTIONS)
-            # It only matters when a later call uses the stored values; see `_inputs.doubts`.
+            # It only matters when a later call uses the stored values; see `_inputs.compare`.
             if kind == "warning" and CANNOT_COMPARE in text:
                 return
         # The user is doing something else by now.

@@ -282,16 +282,30 @@ class _Request:
             run, run.connection.read("sweep", "show", name)
         )
         for record in earlier.records():
-            arguments = self._write(record.add_to(self.spec))
-            if document := earlier.resume(arguments):
-                if run.name is None:
-                    self._warn_of_stored(run, document)
+            if obstacle := self._why_outdated(run, earlier.newest(record)):
+                earlier.obstacle = obstacle
+                return None
+            if document := earlier.resume(self._write(record.add_to(self.spec))):
                 return document
+        return None
+
+    def _why_outdated(self, run: Run, name: str) -> str | None:
+        """Why an ended sweep cannot stand for this call. One that has not ended never starts over by itself."""
+        sweep = run.connection.read("sweep", "show", name)
+        found = _inputs.compare(sweep, self.inputs, _inputs.journals(run.connection))
+        if sweep["state"] not in ("running", "paused"):
+            return found.change or found.doubt
+        if found.change:
+            raise RuntimeError(
+                f"{found.change}, and that sweep has not ended; resume=False starts a new one, "
+                "and the same call continues it once the change is undone"
+            )
         return None
 
     def _warn_of_stored(self, run: Run, sweep: Document) -> None:
         """Says why the values in this sweep may not be those of the present call."""
-        doubts = [*_inputs.doubts(sweep, self.inputs, _inputs.journals(run.connection))]
+        found = _inputs.compare(sweep, self.inputs, _inputs.journals(run.connection))
+        doubts = [found.doubt] if found.doubt else []
         first = (Record.of(sweep) or self.record).epochs or math.inf
         if not self.may_resume and (self.record.epochs or 0) > first:
             doubts.append(

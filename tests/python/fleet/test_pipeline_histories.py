@@ -1,5 +1,7 @@
 """After any history, `--resume` gives the bytes of a fresh run, and runs no step without need.
 
+It may also refuse, if that changes nothing. The user then runs the named steps again.
+
 A seed decides which steps run in place, and what users, operators and machines do between two runs. The same scripts,
 run by hand in an empty folder, give the right bytes.
 """
@@ -7,6 +9,7 @@ run by hand in an empty folder, give the right bytes.
 import json
 import os
 import random
+import re
 import shutil
 import subprocess
 from collections import Counter
@@ -23,7 +26,7 @@ HISTORIES = int(os.environ.get("BONFIRE_PIPELINE_HISTORIES", "3"))
 ROUNDS = 5
 TASKS = ["1", "2", "3"]
 
-# Each step has a script, and a library that only `files` names. The library sets $value.
+# Each step has a script, and a library that the command does not name. The library sets $value.
 WORK = {
     "prepare": 'mkdir -p rows; echo "$(cat $2) $1 $value" > rows/all',
     "parts": 'mkdir -p $3; echo "$(cat $2/all) $1 $value $task" > $3/part',
@@ -81,6 +84,7 @@ class History:
         self.earlier_states, self.steering = [], {name: {} for name in WORK}
         self.results = {name: [] for name in WORK}
         self.current, self.forced, self.events, self.count = {}, [], [], 0
+        self.overwritten, self.deleted_tasks, self.advised, self.counts = set(), set(), set(), Counter()
 
     def fresh_number(self):
         self.count += 1
@@ -109,10 +113,9 @@ class History:
         path = {"parts": "/rows", "train": "", "evaluate": "/checkpoint/last.pt"}
         if name in path:
             own["inputs"] = {"a": names[PREDECESSOR[name]] + path[name]}
-        if name in self.in_place:
-            own["workdir"] = "here"
+        own |= {"workdir": "here"} if name in self.in_place else {"files": [f"{name}.sh", f"{name}-lib.sh"]}
         head = {"kind": "sweep", "version": 1, "name": names[name], "command": self.command(name, "{inputs.a}")}
-        return head | {"files": [f"{name}.sh", f"{name}-lib.sh"]} | own | self.steering[name]
+        return head | own | self.steering[name]
 
     def write_code(self, folder, top):
         for name, work in WORK.items():
@@ -142,15 +145,38 @@ class History:
         process = self.fleet.start("ann", *words, "-o", "json", stdin=subprocess.DEVNULL)
         output, errors = process.communicate(timeout=120)
         self.events.append(f"$ {' '.join(map(str, words))}\n{errors.decode()}")
-        assert process.returncode == 0, output.decode()[-2000:]
-        return json.loads(output)
+        assert process.returncode in [0, 2], output.decode()[-2000:]
+        return json.loads(output) if process.returncode == 0 else {"refusal": output.decode() + errors.decode()}
+
+    def everything(self):
+        files = {path: path.read_bytes() for path in self.folder.rglob("*") if path.is_file()}
+        return files, [row["sweep"] for row in self.fleet.json("sweep", "list")]
 
     def resume(self, *verb):
         """The sweeps of the steps."""
         self.write()
-        forced = [f"--rerun={self.names[name]}" for name in self.forced]
-        steps = self.bonfire(*verb, self.folder / "steps.yaml", "--resume", *forced)["steps"]
-        return dict(zip(WORK, (step["sweep"] for step in steps), strict=True))
+        for _ in WORK:
+            before = self.everything()
+            forced = [f"--rerun={self.names[name]}" for name in self.forced]
+            answer = self.bonfire(*verb, self.folder / "steps.yaml", "--resume", *forced)
+            if "steps" in answer:
+                self.counts["commands"] += 1
+                return dict(zip(WORK, (step["sweep"] for step in answer["steps"]), strict=True))
+            self.follow_refusal(answer["refusal"], before)
+        raise AssertionError("the advice does not end the refusals")
+
+    def follow_refusal(self, text, before):
+        assert self.everything() == before, "a refusal has changed something"
+        named = [name for name in WORK if f"--rerun {self.names[name]}" in text]
+        assert named and set(named) <= self.in_place, text
+        self.counts["refusals"] += 1
+        # Only `train` has a checkpoint that a new run would load.
+        assert set(named) <= {"train", *self.overwritten}, f"a needless refusal: {text}"
+        for sweep in re.findall(r"bonfire sweep cancel ([\w-]+)", text):
+            self.fleet.run("sweep", "cancel", sweep)
+            wait_until(lambda sweep=sweep: self.fleet.json("sweep", "show", sweep)["state"] == "cancelled", 60)
+        self.forced = [*self.forced, *named]
+        self.advised |= set(named)
 
     def resume_to_the_end(self):
         """With `run`, or without a client that follows the steps."""
@@ -189,7 +215,18 @@ class History:
     def delete_output(self):
         if self.in_place:
             name = self.chance.choice(sorted(self.in_place))
-            (self.folder / self.chance.choice(OUTPUTS[name])).unlink(missing_ok=True)
+            output = self.chance.choice(OUTPUTS[name])
+            (self.folder / output).unlink(missing_ok=True)
+            self.deleted_tasks |= {output} if name == "parts" else set()
+            for result in self.results[name]:
+                result.has_outputs = False
+            return name
+
+    def overwrite_output(self):
+        if self.in_place:
+            name = self.chance.choice(sorted(self.in_place))
+            (self.folder / self.chance.choice(OUTPUTS[name])).write_text("junk")
+            self.overwritten.add(name)
             for result in self.results[name]:
                 result.has_outputs = False
             return name
@@ -221,6 +258,7 @@ class History:
         gate.touch()
         hanging.unlink(missing_ok=True)
         sweep = self.resume("sweep", "submit")[name]
+        self.forced = []
 
         def trials():
             return self.fleet.json("trial", "list", sweep)
@@ -260,15 +298,20 @@ class History:
         result = Result(sweeps[name], own, sweeps.get(predecessor), fresh.get(predecessor) if gets_bytes else None)
 
         def is_enough(old):
-            has_inputs = old.predecessor == result.predecessor or (gets_bytes and old.input_bytes == result.input_bytes)
+            has_same_sweep = old.predecessor == result.predecessor and not ran[predecessor]
+            has_inputs = has_same_sweep or (gets_bytes and old.input_bytes == result.input_bytes)
             is_whole = old.has_outputs and (old.has_checkpoint or not ran["evaluate"])
             return old.own == own and has_inputs and is_whole
 
         earlier = self.results[name][-1:] if name in self.in_place else self.results[name]
         enough = [old.sweep for old in earlier if is_enough(old) and not was_forced]
         if ran[name]:
-            assert not enough, f"{name} has run, although {enough} had its results"
-            assert ran[name] == (len(TASKS) if name == "parts" else 1), f"{name} has run {ran[name]} times"
+            # A step with checkpoints cannot wait to see whether its inputs differ.
+            assert not enough or name in self.advised, f"{name} has run, although {enough} had its results"
+            self.counts.update(runs=1, needless_runs=bool(enough))
+            is_same_sweep = any(old.sweep == result.sweep for old in earlier)
+            tasks = len(self.deleted_tasks) if is_same_sweep else len(TASKS)
+            assert ran[name] == (tasks if name == "parts" else 1), f"{name} has run {ran[name]} times"
             self.results[name].append(result)
         else:
             assert sweeps[name] in enough, f"{name} has not run"
@@ -281,7 +324,7 @@ class History:
 
     def play_round(self, is_first):
         usual = [self.edit] * 4 + [self.revert] * 3 + [self.steer, self.force]
-        deletions = [self.delete_output, self.delete_checkpoint, self.delete_sweep]
+        deletions = [self.delete_output, self.overwrite_output, self.delete_checkpoint, self.delete_sweep]
         for event in [] if is_first else self.chance.choices(usual + deletions, k=self.chance.randint(1, 2)):
             self.events.append(f"{event.__name__} {event() or ''}")
 
@@ -301,6 +344,7 @@ class History:
             elif name in ["evaluate", "report"]:  # the score has the outputs of all earlier steps
                 assert self.stored(name, self.current[name]) == fresh[name], name
             self.check_need(name, self.current, fresh, ran, name in forced)
+        self.overwritten, self.deleted_tasks, self.advised = set(), set(), set()
 
 
 def replace(path, text):
@@ -340,6 +384,7 @@ def test_resume_gives_the_bytes_of_a_fresh_run_and_runs_nothing_without_need(fle
     try:
         for number in range(ROUNDS):
             history.play_round(is_first=number == 0)
+        print(dict(history.counts))
     except BaseException:
         print(f"in place: {sorted(history.in_place)}", *history.events, sep="\n")
         raise

@@ -105,18 +105,16 @@ def test_a_reversal_runs_a_step_whose_file_on_a_shared_disk_was_overwritten(proj
         project.resume()
         assert (project.disk / "read").read_text() == f"{size}\n"
     rows.unlink()
-    assert project.resume() == [] and str(rows) in project.said
-    assert project.resume("--rerun=read") == ["read", "write"]
+    assert project.resume() == ["read", "write"] and str(rows) in project.said
 
 
-def test_in_place_an_edit_during_the_run_is_a_change_or_is_named(project):
+def test_in_place_an_edit_during_the_run_is_a_change(project):
     (project.folder / "fit.sh").write_text("mkdir -p out; echo 1 > out/model")
     (project.folder / "settings").write_text("1")
     script = f"sh fit.sh settings out; touch {project.disk}/began; until test -e ../go; do sleep 0.05; done"
     project.write(fit=(script, {"workdir": "here"}), show=(":", {"after": "fit"}))
     show = project.json("sweep", "submit")[1]["sweep"]
     wait_until((project.disk / "began").exists, 60)
-    (project.folder / "settings").write_text("2")
     (project.folder / "fit.sh").write_text("mkdir -p out; echo 2 > out/model")
     (project.disk / "go").touch()
     project.fleet.run("sweep", "watch", show)
@@ -124,7 +122,7 @@ def test_in_place_an_edit_during_the_run_is_a_change_or_is_named(project):
     [fit, _] = project.json("run", "--dry-run")
     assert fit["reason"] == "fit.sh has changed"
     (project.folder / "fit.sh").write_text("mkdir -p out; echo 1 > out/model")
-    assert project.resume() == [] and "settings changed while the step ran" in project.said
+    assert project.resume() == []
     shutil.rmtree(project.folder / "out")
     assert project.resume() == ["fit", "show"]
 
@@ -150,7 +148,8 @@ def test_the_last_step_of_a_file_is_still_that_step(project):
 
 def test_a_stopped_step_continues_with_new_limits_after_its_inputs_have_proved_equal(fleet, project):
     def write(comment, time):
-        slow = (f"test -e {project.disk}/go || sleep 60", {"inputs": {"a": "source"}, "limits": {"time": time}})
+        # The quotes keep the file from counting as data of the step.
+        slow = (f"test -e {project.disk}/g'o' || sleep 60", {"inputs": {"a": "source"}, "limits": {"time": time}})
         project.write(source=(f"echo 1 > rows # {comment}",), slow=slow)
 
     write("first", "1s")
@@ -181,7 +180,7 @@ def test_a_moved_project_keeps_its_weights_but_another_checkout_runs(project):
     go_to("project")
     assert "moved" not in project.resume()
     (project.folder / "raw").write_text("1")
-    assert "moved" not in project.resume() and "another path" in project.said
+    assert project.resume(code=2) == [] and "another path" in project.said
 
     shutil.copytree(project.folder, project.disk / "checkout", copy_function=shutil.copy)
     shutil.rmtree(project.folder)
@@ -189,7 +188,7 @@ def test_a_moved_project_keeps_its_weights_but_another_checkout_runs(project):
     assert project.resume() == ["moved", "report"]
 
 
-def test_files_that_make_a_result_differ_from_a_fresh_one_are_named(project):
+def test_in_place_the_user_decides_before_work_is_overwritten(project):
     (project.disk / "raw").write_text("1")
     (project.disk / "cache").mkdir()
     variables = {"RAW": f"{project.disk}/raw", "CACHE": f"{project.disk}/cache"}
@@ -197,12 +196,47 @@ def test_files_that_make_a_result_differ_from_a_fresh_one_are_named(project):
     project.write(learn=("cp $RAW last.pt", more), judge=(":", {"after": "learn"}))
     project.resume()
 
+    (project.disk / "cache/added").touch()
+    assert project.resume() == []
     (project.folder / "last.pt").write_text("by hand")
-    assert project.resume() == [] and "last.pt is no longer what the step has written" in project.said
-    assert f"{project.disk}/cache" in project.said
+    assert project.resume(code=2) == [] and "last.pt is no longer what the step has written" in project.said
+    assert "--rerun learn" in project.said and "--keep learn" in project.said
+    assert project.json("run", "--dry-run")[0]["action"] == "refuses"
+    assert project.resume("--keep=learn") == []
 
     (project.disk / "raw").write_text("2")
-    assert project.resume() == ["judge", "learn"] and f"has left {project.folder}/last.pt" in project.said
+    assert project.resume(code=2) == [] and "which it may load: last.pt" in project.said
+    assert "last.pt" in project.fleet.by("ann", "run", project.file, code=2)
+    assert project.resume("--rerun=learn") == ["judge", "learn"]
+    assert [path.read_text() for path in project.folder.glob(".bonfire-earlier/*/last.pt")] == ["by hand"]
+
+
+def test_in_place_the_code_is_what_the_command_can_reach(project):
+    files = {"fit.py": "import net\nopen('w', 'w').write(net.W)", "net.py": "W = '1'", "plot.py": "", "README.md": ""}
+    for name, text in files.items():
+        (project.folder / name).write_text(text)
+    more = {"workdir": "here", "files": ["."]}
+    project.write(reach=("python3 -B fit.py", more), after=(":", {"after": "reach"}))
+    project.file.write_text(project.file.read_text().replace(', "files": ["."]', ""))
+    project.resume()
+    for name in ["plot.py", "README.md"]:
+        (project.folder / name).write_text("# edited")
+    assert project.resume() == []
+    (project.folder / "net.py").write_text("W = '2'; import importlib; importlib.import_module('os')")
+    assert project.resume() == ["after", "reach"] and (project.folder / "w").read_text() == "2"
+    (project.folder / "plot.py").write_text("")
+    assert project.resume(code=2) == [] and "plot.py has changed, and the step may have used it" in project.said
+
+
+def test_a_change_anywhere_in_a_large_folder_is_seen(project):
+    (project.disk / "images").mkdir()
+    for number in range(300):
+        (project.disk / f"images/{number:03}").write_text("1")
+    project.write(count=(f"ls {project.disk}/images",), then=(":", {"after": "count"}))
+    project.resume()
+    assert project.resume() == []
+    (project.disk / "images/299").write_text("2")
+    assert project.resume() == ["count", "then"]
 
 
 def test_a_grid_that_loses_its_best_point_gets_another_winner(project):

@@ -105,7 +105,7 @@ def test_a_step_waits_for_the_files_of_a_crashed_attempt_and_then_gets_those_of_
     assert sorted(path.name for path in (folder / "got").iterdir()) == ["checkpoint", "out"]
 
 
-def test_a_file_that_a_restart_begins_anew_is_named_in_a_warning(fleet, folder):
+def test_a_follower_does_not_start_on_a_file_that_a_restart_has_begun_anew(fleet, folder):
     halves = in_two_halves(folder, "echo 1 >> out/lines; echo a > out/same", "echo 2 >> out/lines; echo a > out/same")
     file = write(folder, halves, step("read", "cat {inputs.a}/lines", inputs={"a": "halves/out"}))
     run = fleet.start("ann", "run", file)
@@ -115,8 +115,8 @@ def test_a_file_that_a_restart_begins_anew_is_named_in_a_warning(fleet, folder):
     fleet.by("ann", "sweep", "pause", halves)
     wait_until(lambda: show(fleet, halves)["trials"][0]["state"] != "running", 60)
     run.communicate(timeout=60)
-    for said in [fleet.by("ann", "run", file, "--resume"), fleet.run("sweep", "show", read)]:
-        assert "began these files anew: out/lines." in " ".join(said.split())
+    assert "may lack their first part: out/lines;" in " ".join(fleet.by("ann", "run", file, "--resume", code=1).split())
+    assert "1" not in fleet.run("trial", "logs", f"{read}/0").split()
 
 
 @pytest.mark.parametrize("place", [{}, {"workdir": "here"}])

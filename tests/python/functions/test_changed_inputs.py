@@ -1,4 +1,4 @@
-"""`tune` uses stored values in silence only if it knows of nothing that may have changed them."""
+"""`tune` uses stored values only if it knows of nothing that may have changed them."""
 
 import importlib
 import os
@@ -21,11 +21,12 @@ bonfire = python_module.bonfire
 
 @pytest.fixture
 def told(bonfire, capsys):
-    """Tunes a function, and returns the warnings."""
+    """Tunes a function, and returns its warnings, and why it has started a new sweep."""
 
     def tune(function, **options):
-        bonfire.tune(function, {"x": [1, 2]}, quiet=True, **options, **GRID)
-        return capsys.readouterr().err
+        bonfire.tune(function, {"x": [1, 2]}, **options, **GRID)
+        lines = "".join(capsys.readouterr()).splitlines()
+        return "\n".join(line for line in lines if line.startswith("warning") or "is a new sweep, because" in line)
 
     return tune
 
@@ -54,9 +55,9 @@ def test_what_any_trial_has_read_is_compared(bonfire, told, tmp_path, in_process
         rows.execute("insert into t values (1)")
     (tmp_path / "2.csv").write_text("5")
     (tmp_path / "parts/new").touch()
-    expected = f"warning: {tmp_path}/2.csv, {tmp_path}/parts, {tmp_path}/rows.db have changed"
-    assert told(objective, in_process=in_process).startswith(expected)
-    assert told(objective, in_process=in_process, resume=False) == told(objective, in_process=in_process) == ""
+    expected = f"because {tmp_path}/2.csv, {tmp_path}/parts, {tmp_path}/rows.db have changed"
+    assert expected in told(objective, in_process=in_process)
+    assert told(objective, in_process=in_process) == ""
     assert values(bonfire.load()) == [objective(1), objective(2)]
     shutil.rmtree("bonfire-data/opened")
     assert "cannot compare the files that its trials have read" in told(objective, in_process=in_process)
@@ -97,16 +98,16 @@ def test_what_cannot_be_compared_is_named(told, monkeypatch):
             return next(rows) + subprocess.call(["true"])
 
         assert told(objective, in_process=True) == ""
-    assert (
-        "cannot compare the answers of the server 127.0.0.1, the variable rows, the variable seen (trials change it), "
-        "what pyarrow reads, what the program true reads;"
-    ) in told(objective, in_process=True)
+        assert (
+            "cannot compare the answers of the server 127.0.0.1, the variable rows, "
+            "the variable seen (trials change it), what pyarrow reads, what the program true reads"
+        ) in told(objective, in_process=True)
 
     Path("dated.py").write_text("import time\nNOW = time.time()\ndef f(x): return NOW")
     monkeypatch.syspath_prepend(os.getcwd())
     monkeypatch.setenv("REGION", "north")
     first, second = (told(importlib.import_module("dated").f, spec={"env": ["REGION"]}) for _ in range(2))
-    assert first == "" and "cannot compare the environment variable REGION, the variable dated.NOW;" in second
+    assert first == "" and "cannot compare the environment variable REGION, the variable dated.NOW" in second
 
 
 def test_a_cache_from_before_the_first_trial_is_named(told, monkeypatch):
@@ -116,7 +117,7 @@ def test_a_cache_from_before_the_first_trial_is_named(told, monkeypatch):
     module = importlib.import_module("keeps")
     module.rows()
     first, second = (told(lambda x: module.rows(), in_process=True) for _ in range(2))
-    assert first == "" and "cannot compare the variable keeps.rows;" in second
+    assert first == "" and "cannot compare the variable keeps.rows" in second
 
 
 def test_too_many_files_are_named(told, tmp_path, monkeypatch):
@@ -124,7 +125,7 @@ def test_too_many_files_are_named(told, tmp_path, monkeypatch):
     for name in "12":
         (tmp_path / name).write_text(name)
     first, second = (told(lambda x: int((tmp_path / str(x)).read_text()), in_process=True) for _ in range(2))
-    assert first == "" and "the files after the first 1;" in second
+    assert first == "" and "the files after the first 1" in second
 
 
 def test_on_a_fleet_only_a_file_that_was_not_sent_is_named(told, tmp_path):
@@ -134,7 +135,7 @@ def test_on_a_fleet_only_a_file_that_was_not_sent_is_named(told, tmp_path):
         options = {"coordinator": running.url, "token_file": running.data / "token", "files": ["sent.csv"]}
         assert [told(lambda x: int(Path("sent.csv").read_text()), **options) for _ in range(2)] == ["", ""]
         first, second = (told(lambda x: int((tmp_path / "shared.csv").read_text()), **options) for _ in range(2))
-    assert first == "" and f"cannot compare {tmp_path}/shared.csv on " in second
+    assert "cannot compare" not in first and f"cannot compare {tmp_path}/shared.csv on " in second
 
 
 def test_moved_links_and_files_that_appear_are_compared(told, tmp_path):
@@ -147,10 +148,12 @@ def test_moved_links_and_files_that_appear_are_compared(told, tmp_path):
         return int((tmp_path / "latest").resolve().read_text()) + (tmp_path / "optional").exists()
 
     assert told(objective) == told(objective) == ""
+    for x in "12":
+        shutil.rmtree(tmp_path / f"made{x}")
     (tmp_path / "optional").touch()
     (tmp_path / "latest").unlink()
     (tmp_path / "latest").symlink_to("2")
-    assert f"warning: {tmp_path}/latest, {tmp_path}/optional have changed" in told(objective)
+    assert f"because {tmp_path}/latest, {tmp_path}/optional have changed" in told(objective)
 
 
 def test_data_that_changes_during_a_sweep_is_named(told, tmp_path):

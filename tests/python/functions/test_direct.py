@@ -242,10 +242,10 @@ def test_views_stay_and_what_outdates_values_is_named(bonfire, own, tmp_path, ca
     module.K += module.g()
     assert "trials compute cached.f again" in warnings_of(module.g, tmp_path)
     assert values(bonfire.tune(objective, {"x": [3]}, epochs=2, **GRID)) == [6]
-    scale.write_text("1")
     bonfire.tune(objective, {"x": [3]}, epochs=3, **GRID)
-    told = capsys.readouterr().err
-    assert f"{scale} has changed since" in told and "earlier values may still count" in told
+    assert "earlier values may still count" in capsys.readouterr().err
+    scale.write_text("1")
+    assert values(bonfire.tune(objective, {"x": [3]}, epochs=3, **GRID)) == [3]
     with pytest.raises(Exception, match="saves after its yield"):
         bonfire.tune(saves_late, {"x": [3]}, epochs=2, **GRID)
 

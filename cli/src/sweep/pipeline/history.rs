@@ -2,24 +2,27 @@
 //! and how each of those sweeps differs from its step.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bonfire_client::Error;
+use bonfire_client::sweep::leftovers;
 use bonfire_client::sweep::pipeline::{self, changed_named_file, place_of};
 use bonfire_client::sweep::plan::{Edge, Run, Step};
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::sweep::step_files::{self, Surroundings, Verdict};
+use bonfire_client::{Error, documents, text};
 use bonfire_domain::model::step_files::FileRecord;
-use bonfire_domain::spec::Spec;
+use bonfire_domain::spec::{Program, Spec};
 use bonfire_domain::view::{StepRun, StepRuns, SweepStatus};
+use bonfire_store::listing;
 
+use crate::args::PlanArgs;
 use crate::output::note;
 use crate::sweep::foreground::Foreground;
 use crate::sweep::resume::step::{Equal, compare_runs, drops_winner};
 
 /// How long to wait for a sweep that is stopping. After that, the sweep counts as cancelled.
 const ENDING_MAX: Duration = Duration::from_secs(120);
+const DOUBTS_CHARS_MAX: usize = 400;
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
@@ -31,7 +34,24 @@ pub(super) struct History {
 }
 
 impl History {
-    pub async fn read(front: &mut Foreground, files: &[SpecFile]) -> Result<History, Error> {
+    /// Only what a pipeline needs that runs all steps anew: the files that earlier runs have left.
+    pub async fn of_leftovers(front: &Foreground, files: &[SpecFile]) -> Result<History, Error> {
+        if !files.iter().any(|file| file.spec.runs_in_place()) {
+            return Ok(History::default());
+        }
+        let runs = pipeline::runs(&front.link, files).await?;
+        let steps = files.iter().map(|file| new_step(file, files, &runs));
+        Ok(History {
+            steps: steps.collect(),
+            ..History::default()
+        })
+    }
+
+    pub async fn read(
+        front: &mut Foreground,
+        files: &[SpecFile],
+        args: &PlanArgs,
+    ) -> Result<History, Error> {
         let mut history = History {
             runs: settled_runs(front, files).await?,
             ..History::default()
@@ -45,17 +65,17 @@ impl History {
             let name = &file.spec.name;
             let runs = history.runs_of(name).to_vec();
             let mut step = Step {
-                name: name.clone(),
                 predecessors: history.edges(&file.spec, &ancestors),
-                is_forced: false,
-                runs_in_copy: file.spec.program.is_some() && !file.spec.runs_in_place(),
-                runs: Vec::new(),
+                is_forced: args.rerun.contains(name),
+                is_kept: args.keep.contains(name),
+                ..new_step(file, files, &history.runs)
             };
 
             let compared = compare_runs(front, file, &runs).await;
             let compared = compared.map_err(|failure| failure.context(name))?;
             for (index, (run, compared)) in runs.iter().zip(compared).enumerate() {
                 let mut gets_work = false;
+                let mut doubt = None;
                 let difference = match compared {
                     Err(difference) => Some(difference),
                     Ok(mut equal) => {
@@ -70,14 +90,20 @@ impl History {
                             let newer = &runs[0].sweep;
                             verdict.doubts.push(format!("this folder seems to have had another path, where {newer} has run since"));
                         }
+                        gets_work |= !verdict.tasks.is_empty();
+                        doubt = (!verdict.doubts.is_empty()).then(|| {
+                            text::cut(&verdict.doubts.join("; "), DOUBTS_CHARS_MAX).to_string()
+                        });
                         let difference = verdict.change.clone();
                         history.equal.insert(run.sweep.clone(), (equal, verdict));
                         difference.or_else(|| why_over(run, gets_work))
                     }
                 };
-                step.runs.push(Run {
+                step.add_run(Run {
                     sweep: run.sweep.clone(),
                     difference,
+                    doubt,
+                    has_progress: run.has_progress,
                     is_completed: run.state == SweepStatus::Completed,
                     gets_work,
                     has_started: run.started.is_some(),
@@ -93,28 +119,6 @@ impl History {
 
     pub fn runs_of(&self, step: &str) -> &[StepRun] {
         self.runs.get(step).map_or(&[], Vec::as_slice)
-    }
-
-    /// The files of earlier runs in place that a new run of a step could take for its own: its
-    /// checkpoints, and the files of a set such as shards, of which the new run may write fewer.
-    pub fn leftovers(&self, step: &str) -> Vec<&str> {
-        let mut edges = self.steps.iter().flat_map(|step| &step.predecessors);
-        let is_input = edges.any(|edge| edge.from == step && edge.input.is_some());
-
-        let mut paths = BTreeSet::new();
-        for outputs in self
-            .records_of(step)
-            .flat_map(|record| record.outputs.values())
-        {
-            paths.extend(outputs.checkpoints.iter().map(String::as_str));
-            if is_input && outputs.kept.len() > 1 {
-                paths.extend(outputs.kept.iter().map(String::as_str));
-            }
-        }
-        paths
-            .into_iter()
-            .filter(|path| Path::new(path).exists())
-            .collect()
     }
 
     fn records_of(&self, step: &str) -> impl Iterator<Item = &FileRecord> {
@@ -166,6 +170,13 @@ impl History {
             pipeline: place_of(&file.path).display().to_string(),
             is_completed: runs[index].state == SweepStatus::Completed,
             winner: runs[index].winner,
+            in_env: file
+                .spec
+                .program
+                .iter()
+                .flat_map(|program| only_in_env(program))
+                .collect(),
+            separate_tasks: separate_tasks(&file.spec, &runs[index]),
             overwritten: later.flat_map(step_files::written).collect(),
             ..Surroundings::default()
         };
@@ -179,6 +190,8 @@ impl History {
             let outputs: Vec<String> = outputs.collect();
             if its_ancestors.contains(name) {
                 around.outputs_of_followers.extend(outputs.clone());
+                let written = self.records_of(step).flat_map(step_files::written);
+                around.written_by_followers.extend(written);
             }
             around.outputs_of_others.extend(outputs);
             let times = self.runs_of(step).iter().filter_map(|run| {
@@ -188,6 +201,36 @@ impl History {
         }
         around
     }
+}
+
+/// A step without its predecessors and its earlier sweeps.
+fn new_step(file: &SpecFile, files: &[SpecFile], runs: &StepRuns) -> Step {
+    let spec = &file.spec;
+    let mut sources = files.iter().flat_map(|other| other.spec.step.sources());
+    let is_input = sources.any(|source| source.sweep == spec.name);
+    let runs = runs.get(&spec.name).map_or(&[][..], Vec::as_slice);
+    Step {
+        name: spec.name.clone(),
+        runs_in_place: spec.runs_in_place(),
+        runs_in_copy: spec.program.is_some() && !spec.runs_in_place(),
+        leftovers: leftovers::find(spec, runs, is_input),
+        ..Step::default()
+    }
+}
+
+fn only_in_env(program: &Program) -> BTreeSet<String> {
+    &listing::paths_in_env(program) - &listing::named_paths(program, &program.command)
+}
+
+/// The tasks of a completed array. A task with checkpoints would only load them.
+fn separate_tasks(spec: &Spec, run: &StepRun) -> BTreeSet<u32> {
+    let is_array = spec.search.is_some() && !spec.has_objective();
+    if !is_array || run.state != SweepStatus::Completed {
+        return BTreeSet::new();
+    }
+    let outputs = run.files.iter().flat_map(|record| &record.outputs);
+    let without_checkpoints = outputs.filter(|(_, outputs)| outputs.checkpoints.is_empty());
+    without_checkpoints.map(|(number, _)| *number).collect()
 }
 
 /// Lets the completed sweeps of a step in place count as sweeps of the step's present folder, if
@@ -218,7 +261,7 @@ fn follow_moves(file: &SpecFile, runs: &mut StepRuns) {
     });
 }
 
-/// The cases in which a user has kept results on purpose that a fresh run would not give.
+/// The cases in which a sweep has results that a fresh run would not give.
 fn doubts_about_results(file: &SpecFile, equal: &Equal, run: &StepRun) -> Vec<String> {
     let mut doubts = Vec::new();
     if run.has_results_of_old_program {
@@ -226,10 +269,7 @@ fn doubts_about_results(file: &SpecFile, equal: &Equal, run: &StepRun) -> Vec<St
             .push("some trials have completed with the program from before sweep retry".to_owned());
     }
     if !equal.edits.is_empty() && drops_winner(&file.spec, run) {
-        doubts.push("its best trial lies outside the new ranges, and still counts".to_owned());
-    }
-    if equal.limits.epochs.is_some() && run.has_progress {
-        doubts.push("its trials have begun with a plan for fewer epochs".to_owned());
+        doubts.push("its best trial lies outside the new ranges".to_owned());
     }
     doubts
 }
@@ -325,18 +365,14 @@ async fn judge_files(
     run: &StepRun,
     around: &Surroundings,
 ) -> Result<Verdict, Error> {
-    let (Some(program), Some(_)) = (&equal.spec.program, run.started) else {
+    let (Some(program), Some(started)) = (&equal.spec.program, run.started) else {
         return Ok(Verdict::default());
     };
 
     let mut verdict = Verdict::default();
     if let Some(record) = &run.files {
-        let started = if program.here.is_some() {
-            None
-        } else {
-            run.started
-        };
-        verdict = step_files::judge(record, &step_files::look(record, started), around);
+        let disk = step_files::look(program, record, started, around);
+        verdict = step_files::judge(record, &disk, around);
     } else if run.state.is_open() {
         // Without a record, the outputs of a running step would count as changes.
         return Ok(verdict);
@@ -344,7 +380,8 @@ async fn judge_files(
         let changed = changed_named_file(&front.link.fleet, &equal.row, &equal.spec).await?;
         verdict.change = changed.map(|name| format!("{name} has changed"));
     }
-    let unrecorded = step_files::unrecorded(program, run.files.as_ref(), around);
+    let ran = started..=run.ended.unwrap_or_else(documents::now);
+    let unrecorded = step_files::unrecorded(program, run.files.as_ref(), ran, around);
     verdict.doubts.extend(unrecorded);
     Ok(verdict)
 }

@@ -2,11 +2,12 @@
 //! the plan into one request.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use bonfire_client::sweep::inputs::content;
+use bonfire_client::sweep::leftovers::MovedAside;
 use bonfire_client::sweep::plan::{Decision, Need, Plan, needs, plan};
 use bonfire_client::sweep::spec_file::SpecFile;
-use bonfire_client::sweep::step_files::{below, named_paths};
 use bonfire_client::{Error, text};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::cluster::input_folder::InputQuery;
@@ -21,6 +22,8 @@ use crate::args::PlanArgs;
 use crate::output::{note, warn};
 use crate::sweep::foreground::Foreground;
 
+const TASKS_SHOWN_MAX: usize = 5;
+
 pub(super) struct Resumption {
     history: History,
     plan: Plan,
@@ -30,45 +33,34 @@ pub(super) struct Resumption {
 #[derive(Serialize)]
 pub(super) struct PlannedStep {
     step: String,
-    /// `stays`, `continues`, `runs` or `runs_if_inputs_differ`.
+    /// `stays`, `continues`, `runs`, `runs_if_inputs_differ` or `refuses`.
     action: &'static str,
     /// The sweep that stays or continues, or that stays if the inputs are equal.
     sweep: Option<String>,
     reason: Option<String>,
     /// The sweeps that have not ended, and that are cancelled.
     cancels: Vec<String>,
-    /// Why the results may differ from those of a fresh run.
+    /// Why it is not known whether the results are up to date.
     doubts: Vec<String>,
     /// The line for people.
     #[serde(skip)]
     pub text: String,
 }
 
-impl PlannedStep {
-    pub fn warn_of_doubts(&self) {
-        if self.doubts.is_empty() {
-            return;
-        }
-        let step = &self.step;
-        let doubts = text::visible(&self.doubts.join("; "));
-        let advice = match self.sweep {
-            Some(_) => format!("If that changes its results, add --rerun {step}"),
-            None => {
-                format!("If that changes its results, delete those files, and add --rerun {step}")
-            }
-        };
-        warn(&format!(
-            "{step} may differ from a fresh run: {doubts}. {advice}"
-        ));
-    }
-}
-
 /// # Errors
-/// `--rerun` names something else than a step.
+/// `--rerun` or `--keep` names something else than a step, or both name the same step.
 pub(super) fn check_forced(args: &PlanArgs, files: &[SpecFile]) -> Result<(), Error> {
+    if let Some(step) = args.keep.iter().find(|step| args.rerun.contains(step)) {
+        return Err(
+            Error::invalid(format!("--rerun and --keep both name {step}"))
+                .hint("remove one of the two"),
+        );
+    }
+
     let steps = || files.iter().map(|file| file.spec.name.as_str());
-    let mut forced = args.rerun.iter();
-    let Some(unknown) = forced.find(|name| steps().all(|step| step != *name)) else {
+    let forced = args.rerun.iter().map(|name| ("--rerun", name));
+    let mut named = forced.chain(args.keep.iter().map(|name| ("--keep", name)));
+    let Some((flag, unknown)) = named.find(|(_, name)| steps().all(|step| step != *name)) else {
         return Ok(());
     };
     let hint = match nearest(unknown, steps()) {
@@ -76,7 +68,7 @@ pub(super) fn check_forced(args: &PlanArgs, files: &[SpecFile]) -> Result<(), Er
         None => format!("its steps are {}", steps().collect::<Vec<_>>().join(", ")),
     };
     let path = files[0].path.display();
-    Err(Error::invalid(format!("--rerun {unknown}: {path} has no such step")).hint(hint))
+    Err(Error::invalid(format!("{flag} {unknown}: {path} has no such step")).hint(hint))
 }
 
 impl Resumption {
@@ -95,22 +87,22 @@ impl Resumption {
     pub async fn of(
         front: &mut Foreground,
         files: &[SpecFile],
-        forced: &[String],
+        args: &PlanArgs,
     ) -> Result<Resumption, Error> {
-        let mut history = History::read(front, files).await?;
-        for step in &mut history.steps {
-            step.is_forced = forced.contains(&step.name);
+        if !args.resumes() {
+            return Ok(Resumption {
+                history: History::of_leftovers(front, files).await?,
+                ..Resumption::fresh(files, "the command has no --resume")
+            });
         }
+        let mut history = History::read(front, files, args).await?;
 
         // Each round takes one sweep out of the plan, whose step then may have needs of its own.
         let mut whole = BTreeSet::new();
         loop {
             let plan = plan(&history.steps);
             let mut resumption = Resumption { history, plan };
-            let mut lost = resumption.lost_on_disk(files);
-            if lost.is_none() {
-                lost = resumption.lost_in_fleet(front, files, &mut whole).await?;
-            }
+            let lost = resumption.lost_in_fleet(front, files, &mut whole).await?;
             let Some((sweep, why)) = lost else {
                 return Ok(resumption);
             };
@@ -158,28 +150,63 @@ impl Resumption {
         Ok(None)
     }
 
-    /// Like [`Resumption::lost_in_fleet`], for files on a shared disk that a new step names.
-    fn lost_on_disk(&self, files: &[SpecFile]) -> Option<(String, String)> {
-        let runs = |file: &&SpecFile| matches!(self.plan[&file.spec.name], Decision::Runs { .. });
-        let kept = || self.plan.values().flat_map(Decision::sweeps);
-        for follower in files.iter().filter(runs) {
-            for named in follower
+    fn refusal(&self, name: &str) -> Option<String> {
+        let step = self.history.steps.iter().find(|step| step.name == name)?;
+        step.refusal(&self.plan[name])
+    }
+
+    /// # Errors
+    /// The user must decide about some steps.
+    pub fn check(&self) -> Result<(), Error> {
+        let steps = self.history.steps.iter();
+        let refusals: Vec<String> = steps.filter_map(|step| self.refusal(&step.name)).collect();
+        if refusals.is_empty() {
+            return Ok(());
+        }
+        let lines: Vec<String> = refusals.iter().map(|line| text::visible(line)).collect();
+        Err(Error::invalid(format!(
+            "nothing was started or changed:\n{}",
+            lines.join("\n")
+        )))
+    }
+
+    /// Moves the files away that the new runs in place could take for their own. Also returns a
+    /// note for each such step.
+    ///
+    /// # Errors
+    /// A file cannot be moved.
+    pub fn move_leftovers(&self, files: &[SpecFile]) -> Result<(MovedAside, Vec<String>), Error> {
+        let mut moved = MovedAside::default();
+        let mut notes = Vec::new();
+        for (step, file) in self.history.steps.iter().zip(files) {
+            let leftovers = &step.leftovers;
+            let names: BTreeSet<&String> = leftovers
+                .checkpoints
+                .iter()
+                .chain(&leftovers.shards)
+                .collect();
+            let here = file
                 .spec
                 .program
-                .iter()
-                .flat_map(|one| named_paths(one))
+                .as_ref()
+                .and_then(|program| program.here.as_ref());
+            if let Some(here) = here
+                && matches!(self.decision(file), Decision::Runs { .. })
+                && !names.is_empty()
             {
-                for sweep in kept() {
-                    let mut deleted = self.history.equal[sweep].1.deleted.iter();
-                    if let Some(path) = deleted.find(|path| below(path, &named).is_some()) {
-                        let name = &follower.spec.name;
-                        let why = format!("{name} needs its output {path}, which was deleted");
-                        return Some((sweep.clone(), why));
-                    }
-                }
+                let name = &step.name;
+                let folder = moved
+                    .add(Path::new(&here.folder), name, &names)
+                    .map_err(|error| {
+                        Error::failed(format!(
+                            "cannot move the old files of {name} aside: {error}"
+                        ))
+                    })?;
+                let count = text::count(names.len() as u64, "old file");
+                notes.push(format!("{} now has {count} of {name}", folder.display()));
             }
         }
-        None
+        Ok((moved, notes))
     }
 
     pub fn decision(&self, file: &SpecFile) -> &Decision {
@@ -283,7 +310,7 @@ impl Resumption {
             return None;
         };
         let run = self.run(file, sweep)?;
-        let (equal, _) = self.history.equal.get(sweep)?;
+        let (equal, verdict) = self.history.equal.get(sweep)?;
         let mut submitted = step_settings::submitted(&file.spec);
         let mut steering = step_settings::changed_steering(&run.submitted, &submitted);
 
@@ -315,6 +342,7 @@ impl Resumption {
             limits: equal.limits,
             edits: equal.edits.clone(),
             submitted,
+            redone: verdict.tasks.keys().copied().collect(),
         })
     }
 
@@ -326,23 +354,26 @@ impl Resumption {
     pub fn describe(&self, file: &SpecFile) -> PlannedStep {
         let step = &file.spec.name;
         let decision = self.decision(file);
+        let sweep = decision.sweeps().first();
+        let compared = sweep.and_then(|sweep| self.history.equal.get(sweep));
+        let refusal = self.refusal(step);
         let (action, reason, mut line) = match decision {
-            Decision::Stays(sweep) => {
-                let has_files = file.written().is_some_and(|text| text.contains("files"));
-                let caveat = if file.spec.runs_in_place() && !has_files {
-                    ", judged only by the files that its command names"
-                } else {
-                    ""
-                };
-                ("stays", None, format!("{sweep} is unchanged{caveat}"))
-            }
+            _ if refusal.is_some() => (
+                "refuses",
+                refusal.as_ref(),
+                refusal.clone().unwrap_or_default(),
+            ),
+            Decision::Stays(sweep) => ("stays", None, format!("{sweep} is unchanged")),
             Decision::Continues(sweep) => {
-                let caveat = if self.run(file, sweep).is_some_and(|run| run.starts_over) {
-                    "; a trial without a checkpoint begins again in your folder"
-                } else {
-                    ""
-                };
-                ("continues", None, format!("{sweep} continues{caveat}"))
+                let mut line = format!("{sweep} continues");
+                if self.run(file, sweep).is_some_and(|run| run.starts_over) {
+                    line += "; a trial without a checkpoint begins again in your folder";
+                }
+                let tasks = compared.iter().flat_map(|(_, verdict)| &verdict.tasks);
+                for (number, why) in tasks.take(TASKS_SHOWN_MAX) {
+                    line += &format!("; task {number} runs again: {why}");
+                }
+                ("continues", None, line)
             }
             Decision::RunsIfInputsDiffer { why, .. } => {
                 let line = format!("{step} runs only if its inputs differ: {why}");
@@ -356,22 +387,13 @@ impl Resumption {
         if !cancels.is_empty() {
             line += &format!("; this cancels {}", cancels.join(", "));
         }
-        let sweep = decision.sweeps().first();
-        let verdict = sweep.and_then(|sweep| self.history.equal.get(sweep));
-        let mut doubts = verdict
+        let doubts = compared
             .map(|(_, verdict)| verdict.doubts.clone())
             .unwrap_or_default();
-        if sweep.is_none()
-            && file.spec.runs_in_place()
-            && let [first, others @ ..] = &self.history.leftovers(step)[..]
+        if let (Some(sweep), Decision::Stays(_), None, [doubt, ..]) =
+            (sweep, decision, &refusal, &doubts[..])
         {
-            let others = match others.len() {
-                0 => String::new(),
-                count => format!(" and {}", text::count(count as u64, "other file")),
-            };
-            doubts.push(format!(
-                "its earlier run has left {first}{others}, which it may load or hand over"
-            ));
+            line = format!("{sweep} is kept, although {doubt}");
         }
 
         PlannedStep {

@@ -256,7 +256,12 @@ impl Uploads {
             && let Ok(archive) = front.link.fleet.blobs().get(old.digest, old.bytes).await
             && let Ok(files) = file.program_files()
         {
-            difference = files.first_difference(&archive).ok().flatten();
+            let first = files
+                .differences(&archive, true)
+                .into_iter()
+                .flatten()
+                .next();
+            difference = first.map(|(path, how)| format!("{} {how}", path.display()));
         }
         Some(difference.unwrap_or_else(|| "its files have changed".to_owned()))
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
 use std::path::{Component, Path, PathBuf};
-use std::sync::mpsc;
+use std::sync::{Mutex, PoisonError, mpsc};
 
 use bonfire_domain::admission::leftover_checkpoints::LeftoverFilter;
 use bonfire_domain::dataset::BlobRef;
@@ -120,6 +120,37 @@ impl Files {
         filter: &Filter,
         without_hidden: bool,
     ) -> Result<Files, (Option<usize>, String)> {
+        Files::without_files(folder, program).fill(
+            &canonical(folder),
+            program,
+            filter,
+            without_hidden,
+        )
+    }
+
+    /// Like [`Files::find`]. The steps of a pipeline mostly have the same files, so each search
+    /// happens once for a command.
+    pub(super) fn find_once(
+        folder: &Path,
+        program: &Program,
+        filter: &Filter,
+        without_hidden: bool,
+    ) -> Result<Files, (Option<usize>, String)> {
+        type Search = (Files, Filter, Option<String>, bool);
+        static FOUND: Mutex<Vec<(Search, Files)>> = Mutex::new(Vec::new());
+
+        let empty = Files::without_files(folder, program);
+        let search = (empty, filter.clone(), program.image.clone(), without_hidden);
+        let mut found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, files)) = found.iter().find(|(earlier, _)| *earlier == search) {
+            return Ok(files.clone());
+        }
+        let files = Files::find(folder, program, filter, without_hidden)?;
+        found.push((search, files.clone()));
+        Ok(files)
+    }
+
+    fn without_files(folder: &Path, program: &Program) -> Files {
         let root = root_of(folder, program);
         let folder = canonical(folder);
         let listed: Vec<PathBuf> = program
@@ -130,7 +161,7 @@ impl Files {
         let data = program
             .file_sources()
             .map(|source| canonical(&folder.join(source.text)));
-        let mut files = Files {
+        Files {
             data: data.collect(),
             left_over: LeftoverFilter::new(program, listed.clone()),
             listed,
@@ -138,8 +169,17 @@ impl Files {
             all: BTreeMap::new(),
             product: product_of(&folder, program),
             private: BTreeSet::new(),
-        };
+        }
+    }
 
+    fn fill(
+        self,
+        folder: &Path,
+        program: &Program,
+        filter: &Filter,
+        without_hidden: bool,
+    ) -> Result<Files, (Option<usize>, String)> {
+        let mut files = self;
         for (i, entry) in program.files.iter().enumerate() {
             files
                 .add(
@@ -152,7 +192,7 @@ impl Files {
         }
 
         if let Some(image) = program.local_image() {
-            files.all.remove(&target_of(&files.root, &folder, image));
+            files.all.remove(&target_of(&files.root, folder, image));
         }
 
         files.all.retain(|path, _| files.left_over.keeps(path));
@@ -357,25 +397,43 @@ impl Files {
         bonfire_store::blob_of(archive)
     }
 
-    /// Says how the first file differs from an archive that [`Files::pack`] has written.
-    pub fn first_difference(&self, archive: &[u8]) -> io::Result<Option<String>> {
+    /// The files that differ from an archive that [`Files::pack`] has written, each with a text
+    /// such as `has changed`. New files at the top are only listed if `has_new_at_top`.
+    pub fn differences(
+        &self,
+        archive: &[u8],
+        has_new_at_top: bool,
+    ) -> io::Result<Vec<(PathBuf, &'static str)>> {
         let mut archive = tar::Archive::new(zstd::Decoder::new(archive)?);
         let mut new: BTreeSet<&PathBuf> = self.all.keys().collect();
+        let mut folders = BTreeSet::new();
+        let mut differences = Vec::new();
         for entry in archive.entries()? {
             let mut entry = entry?;
             let path = entry.path()?.into_owned();
+            folders.extend(
+                path.parent()
+                    .filter(|folder| !folder.is_empty())
+                    .map(Path::to_owned),
+            );
             let Some((source, _)) = self.all.get(&path) else {
-                return Ok(Some(format!("{} is gone", path.display())));
+                differences.push((path, "is gone"));
+                continue;
             };
             new.remove(&path);
             let was_executable = entry.header().mode()? & 0o111 != 0;
             let mut content = Vec::new();
             io::copy(&mut entry, &mut content)?;
             if was_executable != is_executable(source)? || content != fs::read(source)? {
-                return Ok(Some(format!("{} has changed", path.display())));
+                differences.push((path, "has changed"));
             }
         }
-        Ok(new.first().map(|path| format!("{} is new", path.display())))
+
+        new.retain(|path| {
+            has_new_at_top || path.ancestors().any(|folder| folders.contains(folder))
+        });
+        differences.extend(new.into_iter().map(|path| (path.clone(), "is new")));
+        Ok(differences)
     }
 
     /// Writes a compressed archive, which only depends on names, contents and permissions.

@@ -2,8 +2,13 @@
 //!
 //! The plan does no I/O. Its caller has compared each earlier sweep of a step with the step's own
 //! spec, code and data. The plan adds what follows from the predecessors.
+//!
+//! A result is reused only if it is known to be current. In doubt, a step runs again. If that could
+//! overwrite finished work, the user must decide.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use bonfire_domain::cluster::list_names;
 
 /// A step of the file.
 #[derive(Clone, Debug, Default)]
@@ -12,10 +17,73 @@ pub struct Step {
     pub predecessors: Vec<Edge>,
     /// Whether `--rerun` names the step.
     pub is_forced: bool,
+    /// Whether `--keep` names the step.
+    pub is_kept: bool,
+    pub runs_in_place: bool,
+    /// The files of earlier runs that a new run in place could take for its own.
+    pub leftovers: Leftovers,
     /// Whether the step is a program in a copy, so that what it hands over is all that it makes.
     pub runs_in_copy: bool,
     /// The earlier sweeps of the step, newest first.
     pub runs: Vec<Run>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Leftovers {
+    /// A new run would load these, and train nothing.
+    pub checkpoints: Vec<String>,
+    /// The files of a set such as shards, of which a new run may write fewer.
+    pub shards: Vec<String>,
+    /// A sweep that may still write checkpoints.
+    pub writer: Option<String>,
+}
+
+impl Step {
+    /// Adds the next older sweep. A doubt counts as a difference, unless the sweep has results that
+    /// a new run would overwrite.
+    pub fn add_run(&mut self, mut run: Run) {
+        if self.is_kept {
+            run.doubt = None;
+        } else if !self.runs_in_place || !run.has_progress {
+            run.difference = run.difference.or(run.doubt.take());
+        }
+        self.runs.push(run);
+    }
+
+    /// Why the user must decide about this step, and how.
+    pub fn refusal(&self, decision: &Decision) -> Option<String> {
+        let name = &self.name;
+        let mut kept = self
+            .runs
+            .iter()
+            .filter(|run| decision.sweeps().contains(&run.sweep));
+        if let Some(doubt) = kept.find_map(|run| run.doubt.as_ref()) {
+            return Some(format!(
+                "it is not known whether {name} is up to date: {doubt}. To run it again over its results, add --rerun {name}. To keep them, add --keep {name}"
+            ));
+        }
+
+        let why = match decision {
+            Decision::Stays(_) | Decision::Continues(_) => return None,
+            Decision::RunsIfInputsDiffer { why, .. } | Decision::Runs { why } => why,
+        };
+        if let Some(writer) = &self.leftovers.writer {
+            return Some(format!(
+                "{name} would run anew ({why}), but {writer} may still write checkpoints that it would load. Use bonfire sweep cancel {writer}, and then add --rerun {name}"
+            ));
+        }
+        let mut files = self.leftovers.checkpoints.clone();
+        // The files of a step that may stay cannot be moved.
+        if !decision.sweeps().is_empty() {
+            files.extend(self.leftovers.shards.clone());
+        }
+        (!files.is_empty() && !self.is_forced).then(|| {
+            format!(
+                "{name} would run anew ({why}) beside files of its earlier run, which it may load: {}. To move them aside and run it, add --rerun {name}",
+                list_names(&files)
+            )
+        })
+    }
 }
 
 /// An entry of `after` or `inputs`.
@@ -37,8 +105,12 @@ pub struct Run {
     pub sweep: String,
     /// Why the sweep cannot be the step, whatever its predecessors are.
     pub difference: Option<String>,
+    /// Why it is not known whether the sweep differs.
+    pub doubt: Option<String>,
     pub is_completed: bool,
-    /// Whether the file asks for more trials or epochs, or for other ranges.
+    /// Whether a trial has completed or has a checkpoint.
+    pub has_progress: bool,
+    /// Whether the file asks for more trials or epochs or for other ranges, or a task runs again.
     pub gets_work: bool,
     /// Whether a program of the sweep has ever started.
     pub has_started: bool,

@@ -183,7 +183,14 @@ impl SpecFile {
         let webhook = &self.spec.tracking.notify.url;
         let filter = bonfire_store::credentials::Filter::of_shell().with_webhook(webhook);
         let without_hidden = super::job::is_in_home(self);
-        let found = Files::find(self.folder(), program, &filter, without_hidden);
+        // A build adds files.
+        let is_shared = self.spec.step.file.is_some() && program.build.is_none();
+        let find = if is_shared {
+            Files::find_once
+        } else {
+            Files::find
+        };
+        let found = find(self.folder(), program, &filter, without_hidden);
         let mut files = found.map_err(|(entry, message)| {
             let path = entry.map_or_else(|| "files".to_owned(), |i| format!("files[{i}]"));
             self.problems(vec![Problem::at_path(&path, message)])

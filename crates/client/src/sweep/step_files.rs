@@ -2,23 +2,24 @@
 //!
 //! A file that was the same at the step's start and end is one that the step may have *read*. Any
 //! other file counts as *written* by the step, unless the file is code. Where the record cannot
-//! tell, the step stays, and the file is named as a *doubt*.
+//! tell, the file is named as a *doubt*.
 
 mod disk;
 mod moved;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use bonfire_domain::model::step_files::{FileRecord, Listing, RootRecord, Stamp, path_in};
+use bonfire_domain::model::step_files::{
+    ALL_FILES, FileRecord, Listing, RootRecord, Stamp, path_in,
+};
+use bonfire_store::listing::is_code;
 
 pub use self::disk::{look, named_paths, unrecorded};
 pub use self::moved::follow_move;
 
-#[rustfmt::skip]
-const CODE: [&str; 14] = [
-    ".py", ".pyx", ".ipynb", ".sh", ".bash", ".R", ".jl", ".rs", ".c", ".cc", ".cpp", ".cu", ".lua", ".sql",
-];
+use self::usage::Usage;
 
 /// The present state of the files in a record.
 #[derive(Debug, Default)]
@@ -29,6 +30,8 @@ pub struct Disk {
     /// The files that have not changed on this machine since the step started, and the roots whose
     /// parent folder is missing. If these differ from the record, the worker has another disk.
     pub foreign: BTreeSet<String>,
+    /// For the code and the settings of a project in place.
+    pub usages: BTreeMap<String, Usage>,
 }
 
 /// What else is known of a sweep and its pipeline. All paths are absolute.
@@ -45,6 +48,12 @@ pub struct Surroundings {
     pub own_outputs: BTreeSet<String>,
     pub outputs_of_followers: BTreeSet<String>,
     pub outputs_of_others: BTreeSet<String>,
+    /// The files that the step's followers have written, also those that existed before.
+    pub written_by_followers: BTreeSet<String>,
+    /// The paths that only `env` names.
+    pub in_env: BTreeSet<String>,
+    /// The tasks of a completed array that can run again by themselves.
+    pub separate_tasks: BTreeSet<u32>,
     /// The files that later sweeps of the step have written.
     pub overwritten: BTreeSet<String>,
     /// When other steps ran, in milliseconds since 1970.
@@ -55,8 +64,8 @@ pub struct Surroundings {
 pub struct Verdict {
     /// The first reason why the step must run again.
     pub change: Option<String>,
-    /// Deleted results that matter only if another step needs them.
-    pub deleted: BTreeSet<String>,
+    /// The tasks of an array that must run again, each with the reason.
+    pub tasks: BTreeMap<u32, String>,
     /// One sentence for each root that cannot be judged.
     pub doubts: Vec<String>,
 }
@@ -117,8 +126,12 @@ pub fn judge(record: &FileRecord, disk: &Disk, around: &Surroundings) -> Verdict
         verdict: Verdict::default(),
     };
     for (path, root) in &record.roots {
-        judge.compare_root(path, root);
-        judge.find_deleted(path, root);
+        if is_project(path, root, around.folder.as_deref()) {
+            judge.compare_project(path, root);
+        } else {
+            judge.compare_root(path, root);
+            judge.find_deleted(path, root);
+        }
     }
     judge.find_deleted_matches();
     if record.is_partial {
@@ -126,6 +139,11 @@ pub fn judge(record: &FileRecord, disk: &Disk, around: &Surroundings) -> Verdict
         judge.verdict.doubts.push(doubt.to_owned());
     }
     judge.verdict
+}
+
+/// Whether a root has only the code and the settings of the step's folder.
+fn is_project(path: &str, root: &RootRecord, folder: Option<&str>) -> bool {
+    !root.is_listed && folder == Some(path)
 }
 
 /// What a difference in one file means.
@@ -144,6 +162,52 @@ struct Judge<'a> {
 }
 
 impl Judge<'_> {
+    /// The step cannot have read a file that is new since.
+    fn compare_project(&mut self, path: &str, root: &RootRecord) {
+        let now = self.disk.roots.get(path);
+        for (name, first) in &root.first.files {
+            let file = path_in(path, name);
+            let now = now.and_then(|now| now.files.get(name));
+            let around = self.around;
+            let is_output = [
+                &around.own_outputs,
+                &around.outputs_of_others,
+                &around.written_by_followers,
+                &self.kept,
+            ]
+            .iter()
+            .any(|outputs| outputs.contains(&file))
+                || (file.ends_with(".json") && root.last.files.get(name) != Some(first));
+            if is_same(Some(first), now) || is_output || file == around.pipeline {
+                continue;
+            }
+
+            match (self.disk.usages.get(&file), now) {
+                (Some(Usage::Used), None) => {
+                    _ = self
+                        .verdict
+                        .change
+                        .get_or_insert(format!("{name} was deleted"))
+                }
+                (Some(Usage::Used), _) => {
+                    _ = self
+                        .verdict
+                        .change
+                        .get_or_insert(format!("{name} has changed"))
+                }
+                (Some(Usage::Possible), Some(_)) => self
+                    .verdict
+                    .doubts
+                    .push(format!("{name} has changed, and the step may have used it")),
+                _ => {}
+            }
+        }
+        if root.first.is_partial {
+            let doubt = "its folder has too much code to compare, so name its own code in files";
+            self.verdict.doubts.push(doubt.to_owned());
+        }
+    }
+
     fn compare_root(&mut self, path: &str, root: &RootRecord) {
         let now = self.disk.roots.get(path).map(|listing| &listing.files);
         let recorded = root.first.files.keys().chain(root.last.files.keys());
@@ -176,7 +240,8 @@ impl Judge<'_> {
             }
         }
 
-        if root.first.is_partial {
+        // Workers of 0.6.0 have not recorded the further files.
+        if root.first.is_partial && !root.first.files.contains_key(ALL_FILES) {
             doubt = Some(format!(
                 "{} has too many files to compare",
                 self.shown(path)
@@ -194,20 +259,29 @@ impl Judge<'_> {
     }
 
     fn judge_written(&self, file: &File<'_>) -> Finding {
-        let is_known =
-            self.kept.contains(&file.path) || self.around.own_outputs.contains(&file.path);
         let is_final = self.around.is_completed && !self.disk.foreign.contains(&file.path);
-        if file.now.is_none() || file.last.is_none() {
+        // The patterns of `keep` may also match the outputs of other steps.
+        let is_of_other = self.may_be_among(file, &self.around.written_by_followers)
+            || self.around.outputs_of_others.contains(&file.path);
+        let is_explained =
+            is_of_other && (file.path.ends_with(ALL_FILES) || self.is_from_time_of_others(file));
+        if file.now.is_none() || file.last.is_none() || is_same(file.last, file.now) {
             Finding::Nothing
-        } else if !is_same(file.last, file.now) && self.around.overwritten.contains(&file.path) {
+        } else if self.around.overwritten.contains(&file.path) {
             Finding::Change("was overwritten by a later run")
-        } else if !is_same(file.last, file.now) && is_final {
+        } else if is_final && !is_explained {
             // Running the step again could overwrite weights that somebody has put there.
             Finding::Doubt("is no longer what the step has written")
-        } else if is_known || is_same(file.first, file.now) {
-            Finding::Nothing
         } else {
-            Finding::Doubt("changed while the step ran, and counts as its output")
+            Finding::Nothing
+        }
+    }
+
+    /// Whether a file is one of these paths, or stands for all files of a folder that has one.
+    fn may_be_among(&self, file: &File<'_>, paths: &BTreeSet<String>) -> bool {
+        match file.path.strip_suffix(ALL_FILES) {
+            Some(folder) => paths.iter().any(|path| path.starts_with(folder)),
+            None => paths.contains(&file.path),
         }
     }
 
@@ -246,16 +320,21 @@ impl Judge<'_> {
         let is_in_mixed_folder = has_outputs && !(root.is_listed && file.first.is_some());
         let is_whole_folder = around.folder.as_deref() == Some(root_path);
         if may_be_writing(self.record, around) {
-            if file.first.is_none() || is_own_output {
-                return Finding::Nothing;
+            Finding::Nothing
+        } else if !file.is_root && around.in_env.contains(root_path) {
+            // Such a folder is often a cache, to which other programs add files.
+            match file.first {
+                Some(_) => Finding::Doubt("differs, in a folder that env names"),
+                None => Finding::Nothing,
             }
-            Finding::Doubt("has changed while the step was running, and counts as its output")
         } else if is_gone {
             // A new run would fail, or would make the results from less than before.
             Finding::Doubt("is missing")
         } else if is_in_mixed_folder && (is_own_output || self.kept.contains(&file.path)) {
             Finding::Nothing
-        } else if is_in_mixed_folder || (root.first.is_partial && !root.is_listed) {
+        } else if is_in_mixed_folder
+            || (root.first.is_partial && self.may_be_among(file, &around.outputs_of_others))
+        {
             Finding::Doubt("differs, in a folder to which the step also writes")
         } else if is_whole_folder && self.is_from_time_of_others(file) {
             Finding::Doubt("changed while another step ran, and counts as an output")
@@ -287,7 +366,9 @@ impl Judge<'_> {
     /// Users delete single files of a folder, such as old checkpoints, to free space. So a folder
     /// counts as deleted only if all that the step wrote there is gone.
     fn find_deleted(&mut self, path: &str, root: &RootRecord) {
-        if !self.counts(root.trial) || self.disk.foreign.contains(path) {
+        // `find_deleted_matches` knows which checkpoints are needed.
+        if !self.counts(root.trial) || self.disk.foreign.contains(path) || self.kept.contains(path)
+        {
             return;
         }
         let now = self.disk.roots.get(path);
@@ -306,10 +387,22 @@ impl Judge<'_> {
         let is_in_folder = is_in_folder.is_some_and(|folder| below(path, folder).is_some());
         let sentence = format!("its output {} was deleted", self.shown(first));
         if is_in_folder && present.is_empty() {
-            self.verdict.change.get_or_insert(sentence);
+            self.add_missing_output(root.trial, sentence);
         } else {
             self.verdict.doubts.push(sentence);
-            self.verdict.deleted.extend(gone);
+        }
+    }
+
+    /// - `trial`: `None` if the output is that of several trials.
+    fn add_missing_output(&mut self, trial: Option<u32>, sentence: String) {
+        let has_other_results = self.record.outputs.len() > 1 && self.around.winner.is_none();
+        match trial {
+            Some(trial) if self.around.separate_tasks.contains(&trial) => {
+                self.verdict.tasks.entry(trial).or_insert(sentence);
+            }
+            // A new run would overwrite the results of the other tasks.
+            Some(_) if has_other_results => self.verdict.doubts.push(sentence),
+            _ => _ = self.verdict.change.get_or_insert(sentence),
         }
     }
 
@@ -317,28 +410,23 @@ impl Judge<'_> {
         let is_deleted = |path: &&String| {
             self.disk.missing.contains(*path) && !self.around.outputs_of_followers.contains(*path)
         };
-        let mut deleted = None;
-        let mut is_partial = false;
+        let mut missing = Vec::new();
         for (trial, outputs) in &self.record.outputs {
-            if !self.counts(Some(*trial)) {
-                continue;
-            }
-            is_partial |= outputs.is_partial;
-            deleted = deleted.or(outputs.kept.iter().find(is_deleted));
             // An unfinished trial continues from the checkpoint that the fleet has stored.
-            if self.around.is_completed && outputs.checkpoints.iter().all(|path| is_deleted(&path))
+            let lacks_checkpoint = self.around.is_completed
+                && outputs.checkpoints.iter().all(|path| is_deleted(&path));
+            let checkpoint = outputs.checkpoints.last().filter(|_| lacks_checkpoint);
+            if self.counts(Some(*trial))
+                && let Some(path) = outputs.kept.iter().find(is_deleted).or(checkpoint)
             {
-                deleted = deleted.or(outputs.checkpoints.last());
+                missing.push((
+                    *trial,
+                    format!("its output {} was deleted", self.shown(path)),
+                ));
             }
         }
-
-        if let Some(path) = deleted {
-            let change = format!("its output {} was deleted", self.shown(path));
-            self.verdict.change.get_or_insert(change);
-        }
-        if is_partial {
-            let doubt = "keep has too many matches, so only some are checked";
-            self.verdict.doubts.push(doubt.to_owned());
+        for (trial, sentence) in missing {
+            self.add_missing_output(Some(trial), sentence);
         }
     }
 
@@ -361,10 +449,6 @@ fn is_same(old: Option<&Stamp>, new: Option<&Stamp>) -> bool {
         (Some(old), Some(new)) => old.has_content_of(new),
         _ => old.is_none() && new.is_none(),
     }
-}
-
-fn is_code(path: &str) -> bool {
-    CODE.iter().any(|extension| path.ends_with(extension))
 }
 
 /// The rest of a path that is `folder`, or is inside it.

@@ -419,6 +419,8 @@ pub enum StepAction {
     Replace,
     /// Lets a held step start, because the sweeps that it replaces have ended.
     Release,
+    /// Runs these completed tasks of an array again, from their start.
+    Redo { tasks: Vec<u32> },
 }
 
 /// The fields of [`Command::SubmitSweep`] for a step of a pipeline.

@@ -1,7 +1,8 @@
 //! The files that a step of a pipeline finds and leaves outside its private folder: in its user's
 //! folder, or on a shared disk. Workers list those files when an attempt starts and when it ends.
 //!
-//! A *root* is a file or folder that the step's command names, or an entry of `files` in place.
+//! A *root* is a file or folder that the step's command names, or an entry of `files` in place. In
+//! place without `files`, the user's folder is a root too, with only its code and its settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +12,8 @@ use crate::id::Digest;
 
 /// The most files that a worker lists at once.
 pub const LISTED_MAX: usize = 1_000;
+/// In the listing of a folder with too many files, this name stands for all of them.
+pub const ALL_FILES: &str = "*";
 /// The most files in the record of a sweep. Roots beyond this limit are not recorded.
 const RECORDED_MAX: usize = 20_000;
 

@@ -302,6 +302,10 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         ),
         ("replace-step", control_step(StepAction::Replace)),
         ("release-step", control_step(StepAction::Release)),
+        (
+            "redo-tasks",
+            control_step(StepAction::Redo { tasks: vec![2] }),
+        ),
         ("listed-files", report(listed_files(id))),
         ("report-counted", report(counted(id))),
         (

@@ -74,6 +74,7 @@ pub(crate) fn keep_matches(work: &Path, keep: &[String]) -> io::Result<FileFinge
     let patterns = patterns.build().map_err(io::Error::other)?;
     let is_git_or_bonfire_data = |path: &Path| {
         path.ends_with(".git")
+            || path.ends_with(bonfire_store::listing::EARLIER)
             || fs::read(path.join("format")).is_ok_and(|text| text.starts_with(b"bonfire-data "))
     };
 

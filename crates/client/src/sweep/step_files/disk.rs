@@ -1,19 +1,35 @@
 //! Looks at the files of a step's record on this machine.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::Read;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use bonfire_domain::WallMs;
-use bonfire_domain::model::step_files::{FileRecord, LISTED_MAX, Listing, RootRecord, path_in};
+use bonfire_domain::model::step_files::{
+    ALL_FILES, FileRecord, LISTED_MAX, Listing, RootRecord, path_in,
+};
 use bonfire_domain::spec::Program;
-use bonfire_store::listing::{self, list, listed_paths, stamp};
+use bonfire_store::listing::{self, list, list_project, listed_paths, names_below, stamp};
 
-use super::{Disk, Surroundings, below, kept, may_be_writing, shown};
+use super::usage::{self, Usage};
+use super::{Disk, Surroundings, below, is_project, kept, may_be_writing, shown};
 
-/// - `started`: when the sweep started, if it ran in a copy. In place, the worker has checked that
-///   it has this folder.
-pub fn look(record: &FileRecord, started: Option<WallMs>) -> Disk {
+/// Only so much of a file is searched for the names of other files.
+const SOURCE_BYTES_MAX: u64 = 1 << 20;
+
+/// - `started`: when the sweep started. That matters only in a copy. In place, the worker has
+///   checked that it has this folder.
+pub fn look(
+    program: &Program,
+    record: &FileRecord,
+    started: WallMs,
+    around: &Surroundings,
+) -> Disk {
+    let folder = around.folder.as_deref();
+    let started = folder.is_none().then_some(started);
     let mut disk = Disk {
         missing: kept(record),
         ..Disk::default()
@@ -22,6 +38,15 @@ pub fn look(record: &FileRecord, started: Option<WallMs>) -> Disk {
         .retain(|path| Path::new(path).symlink_metadata().is_err());
 
     for (path, root) in &record.roots {
+        if is_project(path, root, folder) {
+            let files = root.first.files.keys().map(|name| path_in(path, name));
+            let mut named = named_paths(program);
+            named.extend(record.roots.keys().cloned());
+            disk.usages = usages(&files.collect::<Vec<_>>(), &named);
+            disk.roots.insert(path.clone(), stamp_again(path, root));
+            continue;
+        }
+
         let Some(listing) = list_again(path, root) else {
             let has_parent = Path::new(path).parent().is_some_and(Path::exists);
             if started.is_some() && !has_parent {
@@ -30,7 +55,8 @@ pub fn look(record: &FileRecord, started: Option<WallMs>) -> Disk {
             continue;
         };
         if let Some(started) = started {
-            let files = listing.files.keys().map(|name| path_in(path, name));
+            let names = listing.files.keys().filter(|name| *name != ALL_FILES);
+            let files = names.map(|name| path_in(path, name));
             disk.foreign
                 .extend(files.filter(|file| last_change(Path::new(file)) < started));
         }
@@ -45,16 +71,35 @@ fn list_again(path: &str, root: &RootRecord) -> Option<Listing> {
     }
 
     // New files could have pushed the recorded ones out of a listing.
-    Path::new(path).metadata().ok()?;
-    let recorded = root.first.files.iter().chain(&root.last.files);
-    let files = recorded.filter_map(|(name, old)| {
+    let mut all = list(path, root.is_listed, 0)?;
+    all.files
+        .retain(|name, _| root.last.files.contains_key(name));
+    all.files.extend(stamp_again(path, root).files);
+    Some(all)
+}
+
+/// The present state of the recorded files.
+fn stamp_again(path: &str, root: &RootRecord) -> Listing {
+    let mut recorded: BTreeMap<_, _> = root.first.files.iter().collect();
+    recorded.extend(&root.last.files);
+    let files = recorded.into_iter().filter_map(|(name, old)| {
         let new = stamp(Path::new(&path_in(path, name)), old.digest.is_some())?;
         Some((name.clone(), new))
     });
-    Some(Listing {
+    Listing {
         files: files.collect(),
-        is_partial: true,
-    })
+        is_partial: root.first.is_partial,
+    }
+}
+
+fn usages(files: &[String], named: &BTreeSet<String>) -> BTreeMap<String, Usage> {
+    let read = |path: &str| {
+        let mut text = Vec::new();
+        let _ =
+            File::open(path).and_then(|file| file.take(SOURCE_BYTES_MAX).read_to_end(&mut text));
+        String::from_utf8_lossy(&text).into_owned()
+    };
+    usage::of_files(files, named, read)
 }
 
 /// When a path last came to mean other bytes. `mv` and `cp -p` keep the time of modification, but
@@ -80,11 +125,15 @@ pub fn named_paths(program: &Program) -> BTreeSet<String> {
     paths
 }
 
-/// A doubt for each path that a step names, and that exists here, but that no worker has recorded.
-/// The worker may be older, may have another disk, or may have run the step in a container.
+/// A doubt for each file of a step that was touched after the step, and that no worker has
+/// recorded. The worker may be older, may have another disk, or may have run the step in a
+/// container.
+///
+/// - `ran`: from the start of the sweep to its end.
 pub fn unrecorded(
     program: &Program,
     record: Option<&FileRecord>,
+    ran: RangeInclusive<WallMs>,
     around: &Surroundings,
 ) -> Vec<String> {
     let listed = listed_paths(program);
@@ -108,12 +157,44 @@ pub fn unrecorded(
         return Vec::new();
     }
 
-    named_paths(program)
+    let named = named_paths(program);
+    let paths = named
         .iter()
-        .filter(|path| Path::new(path).exists() && !is_judged(path) && !is_output(path))
-        .map(|path| {
-            let path = shown(path, around.folder.as_deref());
-            format!("no worker has recorded {path}")
-        })
-        .collect()
+        .filter(|path| !is_judged(path) && !is_output(path));
+    let mut touched: Vec<String> = paths
+        .filter_map(|path| touched_after(path, *ran.end()))
+        .collect();
+    if let Some(folder) = &around.folder
+        && program.files == ["."]
+        && !record.is_some_and(|record| record.roots.contains_key(folder))
+    {
+        let names = list_project(folder).files.into_keys();
+        let files: Vec<String> = names.map(|name| path_in(folder, &name)).collect();
+        let mut used = usages(&files, &named);
+        used.retain(|path, usage| {
+            *usage != Usage::Unused && !named.contains(path) && listing::is_code(path)
+        });
+        touched.extend(
+            used.keys()
+                .filter_map(|path| touched_after(path, *ran.start())),
+        );
+    }
+
+    let doubt = |path: &String| {
+        let path = shown(path, around.folder.as_deref());
+        format!("{path} was touched since, and no worker has recorded it")
+    };
+    touched.iter().map(doubt).collect()
+}
+
+/// The first entry at or below a path that was modified after this time.
+fn touched_after(root: &str, time: WallMs) -> Option<String> {
+    let mut paths = names_below(Path::new(root), false).map(|name| path_in(root, &name));
+    paths.find(|path| {
+        let modified =
+            |entry: std::fs::Metadata| entry.ctime() * 1_000 + entry.ctime_nsec() / 1_000_000;
+        Path::new(path)
+            .metadata()
+            .is_ok_and(|entry| modified(entry).cast_unsigned() > time.0)
+    })
 }

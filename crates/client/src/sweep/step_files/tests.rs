@@ -55,8 +55,7 @@ fn what_a_step_has_read_is_compared() {
 #[test]
 fn what_a_step_has_written_is_no_change() {
     assert_eq!(verdict("", "out=1", "out=2"), "");
-    let doubt = "? m.json changed while the step ran, and counts as its output";
-    assert_eq!(verdict("m.json=1", "m.json=2", "m.json=2"), doubt);
+    assert_eq!(verdict("m.json=1", "m.json=2", "m.json=2"), "");
     let doubt = "? out/old differs, in a folder to which the step also writes";
     assert_eq!(verdict("out/old=1", "out/old=1 out/a=1", "out/a=1"), doubt);
 }

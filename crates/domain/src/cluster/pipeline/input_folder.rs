@@ -6,7 +6,7 @@
 mod content;
 mod trial_folder;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -156,7 +156,40 @@ impl<'a> Selection<'a> {
         (!paths.is_empty()).then(|| list_paths(paths))
     }
 
+    /// The files that a restart has replaced, and to which the program may have appended. One of
+    /// several numbered parts was rather cut off, and then written again.
+    fn begun_anew(&self) -> Vec<&String> {
+        let TrialFolder {
+            entries, replaced, ..
+        } = &self.selected;
+        if replaced.is_empty() {
+            return Vec::new();
+        }
+        let series_of = |path: &String| {
+            let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
+            format!(
+                "{folder}/{}",
+                name.replace(|c: char| c.is_ascii_digit(), "")
+            )
+        };
+        let whole = entries.keys().filter(|path| !replaced.contains(*path));
+        let series: BTreeSet<String> = whole.map(series_of).collect();
+        replaced
+            .iter()
+            .filter(|path| !series.contains(&series_of(path)))
+            .collect()
+    }
+
     fn why_incomplete(&self) -> Option<String> {
+        let incomplete = self.begun_anew();
+        if !incomplete.is_empty() {
+            return Some(format!(
+                "began these files anew after a restart, so they may lack their first part: {}; --resume runs that step again. \
+                 If the program appends to a file, add the file to checkpoint.files, or write one file for each part",
+                list_paths(incomplete)
+            ));
+        }
+
         let names = self.omitted(Omission::Uploaded)?;
         Some(format!(
             "has not stored {names}, which came with its code, because no step of its user named that folder yet. \
@@ -167,14 +200,6 @@ impl<'a> Selection<'a> {
     fn warnings(&self, key: &str) -> InputWarnings {
         let origin = &self.input.origin;
         let mut warnings = Vec::new();
-        if !self.selected.replaced.is_empty() {
-            let names = list_paths(&self.selected.replaced);
-            let text = format!(
-                "{key} may be incomplete: after a restart, {origin} began these files anew: {names}. The step gets their last versions. \
-                 If the program appends to a file, add the file to checkpoint.files, or write one file for each part"
-            );
-            warnings.push((format!("{key}.replaced"), text));
-        }
         if let Some(names) = self.omitted(Omission::NotKept) {
             let text = format!(
                 "{key} lacks files that {origin} has left in that folder, but has not stored: {names}. If the step needs them, name them in keep"

@@ -276,6 +276,7 @@ impl Cluster {
         match action {
             StepAction::Steer { before, spec } => self.steer_step(id, before, &spec, at),
             StepAction::Continue { submitted } => self.continue_step(id, submitted, at),
+            StepAction::Redo { tasks } => self.redo_tasks(id, &tasks, at),
             StepAction::Keep { candidate } => self.keep_step(id, candidate, at),
             StepAction::Replace => {
                 let hold = self.held_steps.get_mut(&id).ok_or_else(stale)?;
@@ -322,6 +323,28 @@ impl Cluster {
         let mut effects = Vec::new();
         for id in job.into_iter().chain([id]) {
             effects.extend(self.run_unfinished_trials(id, at));
+        }
+        Ok(effects)
+    }
+
+    fn redo_tasks(&mut self, id: SweepId, tasks: &[u32], at: WallMs) -> Outcome {
+        let sweep = self.sweep_mut(id)?;
+        let can_start_anew = |number: &u32| {
+            let trial = sweep.trial(*number);
+            trial.is_some_and(|it| it.state == TrialState::Completed && it.checkpoints.is_empty())
+        };
+        if sweep.spec.has_objective() || !tasks.iter().all(can_start_anew) {
+            return Err(Refusal::wrong_state("changed", "run its tasks again"));
+        }
+
+        let mut effects = Vec::new();
+        for &number in tasks {
+            let sweep = self.sweep_mut(id)?;
+            sweep.live_mut(number)?.reset_end();
+            sweep.allow_restart(number);
+            sweep.reopen("reopened for a task whose output is missing", at);
+            let trial = sweep.id_of(number);
+            effects.extend(self.transition(trial, TrialState::Pending, at));
         }
         Ok(effects)
     }
