@@ -8,16 +8,18 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bonfire_client::dataset::feature;
+use bonfire_client::sweep::pipeline::place_of;
 use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
 use bonfire_client::sweep::steering::{self, Steering};
+use bonfire_client::sweep::step_files::{Surroundings, unrecorded};
 use bonfire_client::sweep::{own, submit};
 use bonfire_client::{Conflict, Error, documents};
-use bonfire_domain::Digest;
 use bonfire_domain::admission::completed;
 use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::spec::{Limits, Spec, SpecText};
-use bonfire_domain::view::{SweepRow, SweepStatus};
+use bonfire_domain::view::{AttemptDocument, SweepRow, SweepStatus};
+use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::{Action, Change, ControlSweep};
 
@@ -27,6 +29,8 @@ use crate::output::note;
 use crate::sweep::foreground::{Ending, Foreground};
 use crate::sweep::{edit, learning_rate, run, spec, validate};
 
+/// So many of the newest trials show when a sweep has last written.
+const LAST_TRIALS_MAX: usize = 32;
 const REPORTS: [&str; 4] = [".log", ".out", ".err", ".md"];
 
 /// A sweep with the same spec, except for some limits, the priority, the ranges of parameters and
@@ -81,14 +85,14 @@ async fn update(
     let name = matched.row.sweep.clone();
     // `bonfire.tune` compares a function by itself, since equal functions may have other pickles.
     let is_function = matched.spec.tracking.tags.contains_key("bonfire.call");
-    if !is_function && let Some(change) = changed_file(&front.link, file, &matched.spec).await? {
+    if !is_function && let Some(change) = change_of_program(&front.link, file, &matched).await? {
         let flags = front.link.flags();
         let keep = if matched.row.state == SweepStatus::Completed {
             format!("to see its results: bonfire sweep show {name}{flags}")
         } else {
-            format!("to continue with its stored files: bonfire sweep resume {name}{flags}")
+            format!("to continue it all the same: bonfire sweep resume {name}{flags}")
         };
-        let failure = Error::invalid(format!("{change} since {name} began"));
+        let failure = Error::invalid(format!("{name} may be outdated: {change}"));
         return Err(failure.hint(format!("for a new sweep, leave out --resume; {keep}")));
     }
 
@@ -184,8 +188,51 @@ pub async fn find_exact(
     Ok(matched.map(|matched| matched.row))
 }
 
-/// Names a file of a program that has changed since its sweep was submitted. The spec, logs, notes
-/// and new files at the top of the project, such as exports, do not count.
+/// Why a sweep may not have the code and the data that its program would find now.
+async fn change_of_program(
+    link: &Link,
+    file: &SpecFile,
+    matched: &Match,
+) -> Result<Option<String>, Error> {
+    let Some(program) = &matched.spec.program else {
+        return Ok(None);
+    };
+    if let Some(change) = changed_file(link, file, &matched.spec).await? {
+        return Ok(Some(change));
+    }
+
+    // Workers record no files of a single sweep, so the times of the files must tell.
+    let time =
+        |text: &str| documents::seconds(text).map(|seconds| WallMs((seconds * 1e3).ceil() as u64));
+    let sweep = documents::sweep(&link.fleet, &matched.row.sweep).await?;
+    let mut ends = Vec::new();
+    for trial in sweep.trials.iter().rev().take(LAST_TRIALS_MAX) {
+        let attempts = documents::trial(&link.fleet, &trial.trial)
+            .await?
+            .attempt_history;
+        let end = |attempt: &AttemptDocument| attempt.ended.as_deref().and_then(time);
+        ends.extend(
+            attempts
+                .iter()
+                .map(|attempt| end(attempt).unwrap_or_else(documents::now)),
+        );
+    }
+    let Some((started, ended)) = time(&sweep.started).zip(ends.into_iter().max()) else {
+        return Ok(None);
+    };
+
+    let around = Surroundings {
+        folder: program.here.as_ref().map(|here| here.folder.clone()),
+        pipeline: place_of(&file.path).display().to_string(),
+        ..Surroundings::default()
+    };
+    Ok(unrecorded(program, None, started..=ended, &around)
+        .into_iter()
+        .next())
+}
+
+/// Names an uploaded file of a program that has changed since its sweep was submitted. The spec,
+/// logs, notes and new files at the top of the project, such as exports, do not count.
 async fn changed_file(
     link: &Link,
     file: &SpecFile,

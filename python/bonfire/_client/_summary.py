@@ -90,7 +90,7 @@ def rows(document: Document) -> list[list[str]]:
 
 def best_checkpoint(sweep: Document, trial: Document) -> str:
     """How `checkpoint export` names it."""
-    name: str = trial.get("best_checkpoint", trial["trial"])
+    name: str = trial.get("best_checkpoint") or trial["trial"]
     values = [one["value"] for one in trial["checkpoints"] if one["checkpoint"] == name]
     value = next(iter(values), None)
     is_other = None not in (value, trial["value"]) and value != trial["value"]

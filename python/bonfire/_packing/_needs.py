@@ -41,6 +41,8 @@ _PATHS_MAX = 10
 _HIDDEN_READERS = {"pyarrow", "polars", "duckdb", "h5py", "tables", "netCDF4", "xarray"}
 _HIDDEN_READERS |= {"cv2", "soundfile", "torchaudio", "safetensors", "lmdb", "rasterio"}
 _HIDDEN_READERS |= {"tensorflow", "datasets", "pyspark", "psycopg", "psycopg2"}
+_ARROW_FORMATS = ("csv", "dataset", "feather", "fs", "ipc", "json", "orc", "parquet")
+_ARROW_READERS = {f"pyarrow.{name}" for name in _ARROW_FORMATS}
 _HIDDEN_CALLS = {"read_parquet", "read_hdf", "read_sql", "read_sql_query", "Parallel"}
 _HIDDEN_CALLS |= {"read_image", "decode_image", "load_model"}
 
@@ -366,6 +368,10 @@ class Needs:
     def inputs(self, passed: Iterable[str]) -> Inputs:
         """passed: `env` of the spec."""
         libraries = {name.split(".")[0] for name in self.modules.libraries}
+        # A table of pandas keeps its texts in arrays of pyarrow, which read nothing.
+        is_named = "pyarrow" in self.names or "pyarrow" in self._text_of_code()
+        if not is_named and not _ARROW_READERS & self.modules.libraries:
+            libraries.discard("pyarrow")
         readers = (libraries & _HIDDEN_READERS) | (self.names & _HIDDEN_CALLS)
         unnamed = (os.environ.keys() & passed) - self.texts - {"PATH"}
         unknown = [

@@ -228,6 +228,19 @@ def test_in_place_the_code_is_what_the_command_can_reach(project):
     assert project.resume(code=2) == [] and "plot.py has changed, and the step may have used it" in project.said
 
 
+@pytest.mark.parametrize("followers", [{}, {"follows": (":", {"after": "reads"})}])
+def test_data_that_only_a_script_names_is_not_taken_for_unchanged(fleet, followers):
+    project = Project(fleet, f"named{len(followers)}")
+    (project.folder / "fit.py").write_text("print(open('rows.csv').read(), file=open('out.txt', 'w'))")
+    (project.folder / "rows.csv").write_text("1")
+    name = "reads" if followers else "alone"
+    project.write(**{name: ("python3 fit.py", {"workdir": "here"})}, **followers)
+    project.fleet.by("ann", "run", project.file)
+    assert project.resume() == []
+    (project.folder / "rows.csv").write_text("2")
+    assert project.resume(code=2) == [] and "rows.csv was touched since" in project.said
+
+
 def test_a_change_anywhere_in_a_large_folder_is_seen(project):
     (project.disk / "images").mkdir()
     for number in range(300):

@@ -325,7 +325,9 @@ def test_a_fleet_for_a_team_is_backed_up_and_restarted(reader, tmp_path):
     assert (done["sweep"], done["state"], len(done["trials"])) == (paused["sweep"], "completed", 6)
     assert values(done) == {x: x + 0.5 for x in range(1, 7)} and done["best"]["value"] == 6.5
     ended = [trial for trial in paused["trials"] if trial["state"] == "completed"]
-    assert len(ended) == 2 and all(trial in done["trials"] for trial in ended)
+    # Only their places have changed.
+    unplaced = [trial | {"place": None} for trial in done["trials"]]
+    assert len(ended) == 2 and all(trial | {"place": None} in unplaced for trial in ended)
     assert {trial["worker"] for trial in done["trials"]} == {"second", "third"}
     assert document(reader, f"sweep show {digits['sweep']}")["trials"] == digits["trials"]
 

@@ -169,6 +169,7 @@ impl History {
             folder: here.map(|here| here.folder.clone()).next(),
             pipeline: place_of(&file.path).display().to_string(),
             is_completed: runs[index].state == SweepStatus::Completed,
+            has_compared_named: file.spec.runs_in_place(),
             winner: runs[index].winner,
             in_env: file
                 .spec

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 
 use bonfire_domain::admission::leftover_checkpoints::LeftoverFilter;
 use bonfire_domain::dataset::BlobRef;
@@ -47,6 +47,17 @@ pub struct Files {
     /// The files and folders that were left out because they may have credentials, by their paths
     /// in the archive.
     private: BTreeSet<PathBuf>,
+    pub(super) contents: Arc<Contents>,
+}
+
+/// What follows from reading all files. The steps of a pipeline share it.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Contents {
+    blob: OnceLock<BlobRef>,
+    /// The archive in the fleet.
+    pub uploaded: OnceLock<BlobRef>,
+    /// The paths that the files name, each with the first file that does.
+    pub named: OnceLock<BTreeMap<PathBuf, PathBuf>>,
 }
 
 /// The folder that becomes the working directory of a program: that of the spec, or the highest one
@@ -139,7 +150,11 @@ impl Files {
         type Search = (Files, Filter, Option<String>, bool);
         static FOUND: Mutex<Vec<(Search, Files)>> = Mutex::new(Vec::new());
 
-        let empty = Files::without_files(folder, program);
+        let mut empty = Files::without_files(folder, program);
+        // Without patterns, the filter keeps all files, whatever the command names.
+        if program.checkpoint_files.is_empty() {
+            empty.left_over = LeftoverFilter::default();
+        }
         let search = (empty, filter.clone(), program.image.clone(), without_hidden);
         let mut found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, files)) = found.iter().find(|(earlier, _)| *earlier == search) {
@@ -169,6 +184,7 @@ impl Files {
             all: BTreeMap::new(),
             product: product_of(&folder, program),
             private: BTreeSet::new(),
+            contents: Arc::default(),
         }
     }
 
@@ -391,10 +407,14 @@ impl Files {
 
     /// Digest and size of the archive.
     pub fn blob(&self) -> io::Result<BlobRef> {
+        if let Some(blob) = self.contents.blob.get() {
+            return Ok(*blob);
+        }
         let mut archive = tempfile::tempfile()?;
         self.pack(archive.try_clone()?)?;
         archive.rewind()?;
-        bonfire_store::blob_of(archive)
+        let blob = bonfire_store::blob_of(archive)?;
+        Ok(*self.contents.blob.get_or_init(|| blob))
     }
 
     /// The files that differ from an archive that [`Files::pack`] has written, each with a text

@@ -27,17 +27,10 @@ pub fn find(files: &Files, command: &[String]) -> BTreeMap<PathBuf, Option<PathB
     let mut named: BTreeMap<PathBuf, Option<PathBuf>> = BTreeMap::new();
     let words = command.iter().flat_map(|argument| words(argument));
     named.extend(words.filter_map(relative_path).map(|path| (path, None)));
-    let sources = files
-        .iter()
-        .filter(|(.., bytes)| *bytes <= SOURCE_BYTES_MAX)
-        .filter_map(|(path, on_disk, _)| Some((path, named_in(on_disk)?)));
-    for (source, paths) in sources.take(SOURCES_MAX) {
-        for path in paths {
-            let beside = source.with_file_name("").join(&path);
-            for path in [path, beside] {
-                named.entry(path).or_insert_with(|| Some(source.to_owned()));
-            }
-        }
+    for (path, source) in files.contents.named.get_or_init(|| named_in_all(files)) {
+        named
+            .entry(path.clone())
+            .or_insert_with(|| Some(source.clone()));
     }
 
     // The user has decided against what this file lists.
@@ -59,6 +52,24 @@ pub fn find(files: &Files, command: &[String]) -> BTreeMap<PathBuf, Option<PathB
     // A folder stands for the files in it.
     let all: BTreeSet<PathBuf> = named.keys().cloned().collect();
     named.retain(|path, _| !path.ancestors().skip(1).any(|folder| all.contains(folder)));
+    named
+}
+
+/// The paths that the files name, each with the first file that does.
+fn named_in_all(files: &Files) -> BTreeMap<PathBuf, PathBuf> {
+    let mut named = BTreeMap::new();
+    let sources = files
+        .iter()
+        .filter(|(.., bytes)| *bytes <= SOURCE_BYTES_MAX)
+        .filter_map(|(path, on_disk, _)| Some((path, named_in(on_disk)?)));
+    for (source, paths) in sources.take(SOURCES_MAX) {
+        for path in paths {
+            let beside = source.with_file_name("").join(&path);
+            for path in [path, beside] {
+                named.entry(path).or_insert_with(|| source.to_owned());
+            }
+        }
+    }
     named
 }
 

@@ -284,7 +284,7 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
     }
 
     let files = file.program_files()?;
-    if !files.is_empty() {
+    if !files.is_empty() && files.contents.uploaded.get().is_none() {
         check_own_token(client, &files)?;
         let (folder, _lock) = client.scratch()?;
         let path = folder.path().join("files.tar.zst");
@@ -301,7 +301,13 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
         }
 
         let title = "uploading the files of the command";
-        program.archive = Some(send(client, &path, title).await?);
+        let _ = files
+            .contents
+            .uploaded
+            .set(send(client, &path, title).await?);
+    }
+    if let Some(archive) = files.contents.uploaded.get() {
+        program.archive = Some(*archive);
         program.project_folder = files.root().to_str().map(str::to_owned);
     }
 

@@ -42,6 +42,8 @@ pub struct Surroundings {
     /// The file of the pipeline, which is no file of any step.
     pub pipeline: String,
     pub is_completed: bool,
+    /// Whether the files that the command names were compared with those at the submission.
+    pub has_compared_named: bool,
     /// The best trial of a search. Its other trials hand over nothing.
     pub winner: Option<u32>,
     /// The [`outputs`] of the step's own sweeps, of its followers, and of all other steps.

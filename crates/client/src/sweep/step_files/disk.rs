@@ -1,7 +1,7 @@
 //! Looks at the files of a step's record on this machine.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::Read;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
@@ -93,13 +93,13 @@ fn stamp_again(path: &str, root: &RootRecord) -> Listing {
 }
 
 fn usages(files: &[String], named: &BTreeSet<String>) -> BTreeMap<String, Usage> {
-    let read = |path: &str| {
-        let mut text = Vec::new();
-        let _ =
-            File::open(path).and_then(|file| file.take(SOURCE_BYTES_MAX).read_to_end(&mut text));
-        String::from_utf8_lossy(&text).into_owned()
-    };
-    usage::of_files(files, named, read)
+    usage::of_files(files, named, start_of)
+}
+
+fn start_of(path: &str) -> String {
+    let mut text = Vec::new();
+    let _ = File::open(path).and_then(|file| file.take(SOURCE_BYTES_MAX).read_to_end(&mut text));
+    String::from_utf8_lossy(&text).into_owned()
 }
 
 /// When a path last came to mean other bytes. `mv` and `cp -p` keep the time of modification, but
@@ -142,7 +142,7 @@ pub fn unrecorded(
         Some(record) => record.roots.contains_key(path),
         // Without a record, only the files that the command names are compared.
         None => {
-            program.here.is_some()
+            around.has_compared_named
                 && in_command.contains(path)
                 && !listed.contains(path)
                 && Path::new(path).is_file()
@@ -162,21 +162,43 @@ pub fn unrecorded(
         .iter()
         .filter(|path| !is_judged(path) && !is_output(path));
     let mut touched: Vec<String> = paths
-        .filter_map(|path| touched_after(path, *ran.end()))
+        .filter_map(|path| touched_after(path, *ran.end()).next())
         .collect();
-    if let Some(folder) = &around.folder
-        && program.files == ["."]
-        && !record.is_some_and(|record| record.roots.contains_key(folder))
-    {
-        let names = list_project(folder).files.into_keys();
-        let files: Vec<String> = names.map(|name| path_in(folder, &name)).collect();
-        let mut used = usages(&files, &named);
-        used.retain(|path, usage| {
-            *usage != Usage::Unused && !named.contains(path) && listing::is_code(path)
-        });
+    if let Some(folder) = &around.folder {
+        let used = used_files(folder, record, &named);
+        let is_recorded = |path: &String| {
+            let mut roots = record.iter().flat_map(|record| &record.roots);
+            roots.any(|(root, listed)| {
+                below(path, root)
+                    .is_some_and(|name| name == "." || listed.last.files.contains_key(name))
+            })
+        };
+        if program.files == ["."] {
+            let code = used
+                .iter()
+                .filter(|path| listing::is_code(path) && !is_recorded(path) && !is_judged(path));
+            touched.extend(code.filter_map(|path| touched_after(path, *ran.start()).next()));
+        }
+
+        // Code and settings name their data. What a step has written there is no change.
+        let in_files: BTreeSet<String> = used
+            .iter()
+            .flat_map(|file| paths_in(program, file))
+            .collect();
+        let is_of_step = |path: &String| {
+            let time = last_modified(path).0;
+            around
+                .times_of_others
+                .iter()
+                .any(|times| times.contains(&time))
+        };
+        let files = in_files
+            .iter()
+            .flat_map(|path| touched_after(path, *ran.end()));
         touched.extend(
-            used.keys()
-                .filter_map(|path| touched_after(path, *ran.start())),
+            files
+                .filter(|path| !is_recorded(path) && !is_of_step(path) && *path != around.pipeline)
+                .take(1),
         );
     }
 
@@ -187,14 +209,49 @@ pub fn unrecorded(
     touched.iter().map(doubt).collect()
 }
 
-/// The first entry at or below a path that was modified after this time.
-fn touched_after(root: &str, time: WallMs) -> Option<String> {
-    let mut paths = names_below(Path::new(root), false).map(|name| path_in(root, &name));
-    paths.find(|path| {
-        let modified =
-            |entry: std::fs::Metadata| entry.ctime() * 1_000 + entry.ctime_nsec() / 1_000_000;
-        Path::new(path)
-            .metadata()
-            .is_ok_and(|entry| modified(entry).cast_unsigned() > time.0)
-    })
+/// The code and the settings of a project that a step has certainly used.
+fn used_files(folder: &str, record: Option<&FileRecord>, named: &BTreeSet<String>) -> Vec<String> {
+    let recorded = record.and_then(|record| record.roots.get(folder));
+    let listing = recorded.map_or_else(|| list_project(folder), |root| root.first.clone());
+    let files: Vec<String> = listing
+        .files
+        .keys()
+        .map(|name| path_in(folder, name))
+        .collect();
+    let all = usages(&files, named).into_iter();
+    all.filter_map(|(path, usage)| (usage == Usage::Used).then_some(path))
+        .collect()
+}
+
+/// The paths that a file may name. In Python and its like, only quoted texts count.
+fn paths_in(program: &Program, file: &str) -> BTreeSet<String> {
+    let text = start_of(file);
+    let has_bare_paths = !listing::is_code(file) || file.ends_with("sh");
+    let texts = text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'))
+        .flat_map(|line| {
+            let parts = line.split(['"', '\'']).enumerate();
+            parts
+                .filter(|(index, _)| has_bare_paths || index % 2 == 1)
+                .map(|(_, part)| part)
+        });
+    // A sentence is no path.
+    let texts = texts.filter(|text| has_bare_paths || !text.contains(' '));
+    listing::named_paths(program, &texts.map(str::to_owned).collect::<Vec<_>>())
+}
+
+/// The files at or below a path that were modified after this time.
+fn touched_after(root: &str, time: WallMs) -> impl Iterator<Item = String> {
+    let paths = names_below(Path::new(root), false).map(move |name| path_in(root, &name));
+    paths.filter(move |path| last_modified(path) > time)
+}
+
+/// 0 for anything but a file. A file that was moved or copied with its old time counts as modified.
+fn last_modified(path: &str) -> WallMs {
+    let file = Path::new(path).metadata().ok().filter(Metadata::is_file);
+    let ms = file.map_or(0, |file| {
+        file.ctime() * 1_000 + file.ctime_nsec() / 1_000_000
+    });
+    WallMs(ms.cast_unsigned())
 }
