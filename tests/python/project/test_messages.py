@@ -44,6 +44,7 @@ COMMANDS_OF = {
     "crates/client/src/documents.rs": ["dataset add"],
     "crates/client/src/repair.rs": ["fleet drain"],
     "crates/client/src/sweep/": ["run"],
+    "crates/domain/src/cluster/pipeline/input_folder.rs": ["run"],
     "cli/src/sweep/init/observe.rs": ["init"],
     "crates/consensus/": ["coordinator"],
     "crates/domain/src/messages/effect.rs": ["trial tell"],

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.released
 
 # The digest and the pickle of this function have the names of a function, a class and an object of the module.
 TUNE = """
-import bonfire, os, pathlib, signal, time
+import bonfire, os, pathlib, time
 from bonfire import Dataset, save
 span = bonfire.Range(10, 20)
 folder = {folder!r}
@@ -24,8 +24,9 @@ def objective(x):
     assert Dataset is bonfire.Dataset and type(span) is bonfire.Range
     done = int(bonfire.resume.read_text()) if bonfire.resume else 0
     for epoch in range(done + 1, 4):
-        if (x, epoch) == (1, 2) and not os.path.exists(folder + "/gate"):
-            os.kill(int(open(folder + "/pid").read()), signal.SIGINT)
+        # Files that Python reads would count as data of the sweep, and these two change.
+        if (x, epoch) == (1, 2) and os.system("test -e " + folder + "/gate"):
+            os.system("kill -INT $(cat " + folder + "/pid)")
             time.sleep(600)
         pathlib.Path("state").write_text(str(epoch))
         save("state")

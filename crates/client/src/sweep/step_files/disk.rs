@@ -157,7 +157,11 @@ pub fn unrecorded(
         return Vec::new();
     }
 
-    let named = named_paths(program);
+    // A folder in a variable is often a cache, to which other programs add files.
+    let mut named = named_paths(program);
+    named.retain(|path| {
+        in_command.contains(path) || listed.contains(path) || Path::new(path).is_file()
+    });
     let paths = named
         .iter()
         .filter(|path| !is_judged(path) && !is_output(path));
