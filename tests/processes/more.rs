@@ -35,12 +35,15 @@ fn an_ended_sweep_goes_on_with_raised_limits() {
     let more = more.exits(0).json();
     assert_eq!(more["sweep"], first["sweep"]);
     assert_eq!(epochs(&more), [2; 6]);
-    let before = &first["trials"];
-    let after = &more["trials"];
-    assert_eq!(
-        before.as_array().unwrap()[..],
-        after.as_array().unwrap()[..4]
-    );
+    // Only the places of the earlier trials may change.
+    let [before, after] = [&first, &more].map(|document| {
+        let mut trials = document["trials"].as_array().unwrap()[..4].to_vec();
+        for trial in &mut trials {
+            trial["place"].take();
+        }
+        trials
+    });
+    assert_eq!(before, after);
 
     let longer = resume(
         &fleet,

@@ -171,15 +171,14 @@ fn built_in_models_are_repeated_with_other_seeds() {
     assert_ne!(winner["values"][0], winner["values"][1]);
     assert_eq!(document["trials"].as_array().unwrap().len(), 3 + 3 + 2);
 
-    let ranking = || fleet.run(["sweep", "top", &name]).exits(0).stdout;
-    assert!(!ranking().contains("The fork"));
+    // A fork is repeated too, through its stages, and so it can win.
     fleet
         .run(["trial", "fork", "best", "--epochs", "6"])
         .exits(0);
     let document = fleet.finished(&name, FINISHED);
-    assert_eq!(document["best"]["trial"], format!("{name}/2"), "{document}");
-    let passed_over = format!("The fork {name}/8 has a better value than {name}/2");
-    assert!(ranking().contains(&passed_over), "{}", ranking());
+    let winner = &document["confirmation"]["candidates"][0];
+    assert_eq!(document["best"]["trial"], format!("{name}/8"), "{document}");
+    assert_eq!(document["best"]["value"], winner["mean"]);
     fleet.stop();
 }
 

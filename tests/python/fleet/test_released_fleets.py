@@ -22,6 +22,7 @@ NOT_STORED = [
     r"/v1/queue \.(gpus|running\[\d\]\.seconds|waiting\[\d\]\.reason)",
 ]
 NO_EFFECT = "train.small_categories"
+NEW_TAGS = ["bonfire.excluded", "bonfire.pauses"]
 # What some directories only get when they open.
 NEW_MEMBER = r"/v1/fleet \.nodes\[0\]\.node"
 NEW_EXPERIMENTS = r"/v1/experiments \[[0-8]\]\.id|/v1/runs\?experiment=\d{13} "
@@ -45,7 +46,7 @@ def without_changes(document):
 def is_changed_item(item):
     if not isinstance(item, dict):
         return False
-    return item.get("key") == NO_EFFECT or (item.get("state") == "outdated" and "until" in item)
+    return item.get("key") in [NO_EFFECT, *NEW_TAGS] or (item.get("state") == "outdated" and "until" in item)
 
 
 def changing_keys(document):

@@ -55,6 +55,8 @@ def test_the_best_weights_are_among_the_candidates(tmp_path, case):
     (tmp_path / "torch/nn/modules/module.py").write_text("class Module: eval = load_state_dict = lambda self: self")
     (tmp_path / "train.py").write_text(HEAD + SCRIPTS[case])
     spec = {"metrics": {"loss": r"loss=([\d.]+)"}, "search": grid(seed=[1]), "checkpoint": {"files": "last.pt"}}
+    if "summary" in case:  # a search would fail
+        spec["search"] = {"objective": {"metric": "loss"}}
     write_spec(tmp_path, command=[sys.executable, "train.py"], **spec)
     bonfire = commands_in(tmp_path)
     bonfire("run", "tune.yaml")

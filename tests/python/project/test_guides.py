@@ -293,7 +293,8 @@ def test_a_fleet_for_a_team_is_backed_up_and_restarted(reader, tmp_path):
     # What the README says of Ctrl-C also holds on a fleet whose coordinator crashes meanwhile.
     # Two trials end, two wait before their last epoch, and two have not begun.
     # A printed epoch counts as soon as the next is printed, and else only after 5 s.
-    script = f"echo 1 $0; echo 2 $0; until [ $0 -le 2 ] || [ -e {tmp_path}/go ]; do sleep 0.1; done; echo 3 $0.5"
+    # The quotes keep the file from counting as data of the sweep.
+    script = f"echo 1 $0; echo 2 $0; until [ $0 -le 2 ] || [ -e {tmp_path}/g'o' ]; do sleep 0.1; done; echo 3 $0.5"
     spec = {
         "kind": "sweep",
         "version": 1,

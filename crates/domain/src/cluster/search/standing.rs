@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use crate::cluster::trial::extra_training::{ExtraTraining, ExtraTrainingMarks};
-use crate::cluster::{Sweep, Trial, TrialMetrics};
+use crate::cluster::{Sweep, Trial, TrialMetrics, TrialState};
 use crate::model::seed_comparison::Candidate;
 use crate::spec::TrialValue;
 
@@ -110,8 +110,12 @@ impl<'a> Ranking<'a> {
         let sweep = self.sweep;
         let extra_training = self.marks.of(trial);
         // Without a search, nothing competes with the longer training.
+        // A program that was paused at a rung may have trained further, but those values do not
+        // count anyway.
+        let may_be_paused = sweep.spec.program.iter().any(|program| program.pauses)
+            && trial.state != TrialState::Completed;
         let last_step = extra_training
-            .filter(|_| sweep.spec.compares_trials())
+            .filter(|_| sweep.spec.compares_trials() && !may_be_paused)
             .map(|extra| extra.last_fair_step(sweep, trial));
         let value = match last_step {
             Some(step) => sweep.value_up_to(trial, step),
