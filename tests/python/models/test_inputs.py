@@ -195,7 +195,7 @@ def test_copies_of_rows_of_a_table_are_counted(here, model):
     for name, rows in (tables | {"mixed": pd.concat([table(1), tables["t"][:20]])}).items():
         rows.to_csv(here.path / f"{name}.csv", index=False)
     assert "copies" not in here.run("run", spec(here, "dataset: t.csv, valid: new.csv", model))
-    note(here.run("run", spec(here, "dataset: twice.csv", model)), "of 120 validation rows are copies")
+    note(here.run("run", spec(here, "dataset: twice.csv", model)), "of 120 validation rows would be copies")
     note(here.run("run", spec(here, "dataset: t.csv, valid: mixed.csv", model)), "20 of 80 validation rows are copies")
     note(here.run("evaluate", "best", "mixed.csv"), "trained on 20 of these 80 rows")
     assert "trained on" not in here.run("evaluate", "best", "new.csv")
