@@ -45,9 +45,11 @@ impl StepFiles {
         // One trial's listing is enough to see whether the code has changed since the sweep began.
         let is_first = trial.begin.order.id.trial.number == 0;
         let here = program.here.as_ref();
-        let project = here
-            .filter(|_| is_first && program.files == ["."])
-            .map(|here| here.folder.clone());
+        let project = if is_first && program.files == ["."] {
+            here.map(|here| here.folder.clone())
+        } else {
+            None
+        };
 
         let mut files = StepFiles {
             named,
@@ -97,7 +99,11 @@ impl StepFiles {
             .iter()
             .flat_map(|(root, listing)| listing.files.keys().map(|name| path_in(root, name)))
             .collect();
-        let only_checkpoint = checkpoints.first().filter(|_| checkpoints.len() == 1);
+        let only_checkpoint = if checkpoints.len() == 1 {
+            checkpoints.first()
+        } else {
+            None
+        };
         for path in kept
             .iter()
             .chain(only_checkpoint)

@@ -339,7 +339,11 @@ impl RunDescription {
             .and_then(|attempt| attempt.ended.as_ref());
         if let Some((at, _)) = last_end {
             // A table that is sorted by this metric must not begin with a trial that cannot win.
-            let value = standing.value.filter(|_| standing.exclusion.is_none());
+            let value = if standing.exclusion.is_none() {
+                standing.value
+            } else {
+                None
+            };
             run.set_result(sweep, value, Some(milliseconds(*at)));
         }
         run

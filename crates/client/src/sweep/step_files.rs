@@ -417,7 +417,11 @@ impl Judge<'_> {
             // An unfinished trial continues from the checkpoint that the fleet has stored.
             let lacks_checkpoint = self.around.is_completed
                 && outputs.checkpoints.iter().all(|path| is_deleted(&path));
-            let checkpoint = outputs.checkpoints.last().filter(|_| lacks_checkpoint);
+            let checkpoint = if lacks_checkpoint {
+                outputs.checkpoints.last()
+            } else {
+                None
+            };
             if self.counts(Some(*trial))
                 && let Some(path) = outputs.kept.iter().find(is_deleted).or(checkpoint)
             {

@@ -113,7 +113,11 @@ impl EvaluationBuffer {
             let first = self.steps.as_ref().map_or(at.step, |steps| *steps.start());
             self.steps = Some(first..=at.step);
         }
-        self.last_positioned = evaluation.clone().filter(|_| line_position != (None, None));
+        self.last_positioned = if line_position == (None, None) {
+            None
+        } else {
+            evaluation.clone()
+        };
         self.held = evaluation.map(|evaluation| (evaluation, now));
         if line_position == (None, None) {
             self.close();

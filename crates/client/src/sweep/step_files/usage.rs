@@ -111,8 +111,10 @@ fn computed_extensions(text: &str) -> impl Iterator<Item = &str> {
         let before = &text[..at];
         let is_computed = before.ends_with(['}', '*', '"', '\''])
             || before.trim_end_matches(is_in_name).ends_with('$');
-        let extension = text[at + 1..].split(|c| !is_in_name(c)).next();
-        extension.filter(|_| is_computed)
+        if !is_computed {
+            return None;
+        }
+        text[at + 1..].split(|c| !is_in_name(c)).next()
     })
 }
 

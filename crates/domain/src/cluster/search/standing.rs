@@ -114,9 +114,11 @@ impl<'a> Ranking<'a> {
         // count anyway.
         let may_be_paused = sweep.spec.program.iter().any(|program| program.pauses)
             && trial.state != TrialState::Completed;
-        let last_step = extra_training
-            .filter(|_| sweep.spec.compares_trials() && !may_be_paused)
-            .map(|extra| extra.last_fair_step(sweep, trial));
+        let last_step = if sweep.spec.compares_trials() && !may_be_paused {
+            extra_training.map(|extra| extra.last_fair_step(sweep, trial))
+        } else {
+            None
+        };
         let value = match last_step {
             Some(step) => sweep.value_up_to(trial, step),
             None => sweep.value_of(trial),
@@ -255,7 +257,10 @@ impl Sweep {
             return self.best_of_search();
         }
         let first = Ranking::new(self).all().into_iter().next()?;
-        let value = first.ranked_value().filter(|_| first.exclusion.is_none())?;
+        if first.exclusion.is_some() {
+            return None;
+        }
+        let value = first.ranked_value()?;
         Some((value, first.number))
     }
 

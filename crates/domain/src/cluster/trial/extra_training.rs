@@ -311,7 +311,7 @@ impl ExtraTraining {
                 .map(|all| all / self.trained.max(1)),
         };
         let has_counted_on = count.total.epochs.is_some_and(|own| own <= trial.epochs());
-        if let Some(epochs) = usual_epochs.filter(|_| has_counted_on) {
+        if has_counted_on && let Some(epochs) = usual_epochs {
             let fair = trial.observations.iter().filter(|o| o.epoch <= epochs);
             return fair.map(|o| o.step).max().unwrap_or(0);
         }
