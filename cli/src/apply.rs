@@ -135,7 +135,7 @@ async fn submit_once(global: &Global, file: &mut SpecFile) -> Outcome {
             )
         });
     }
-    run::submit_file(global, file, local).await
+    run::submit_file(global, file, local, &Default::default()).await
 }
 
 /// Checks a file. A sweep is also checked against its data, and so is the one that a deployment

@@ -344,7 +344,7 @@ pub struct ResumeBody {
 }
 
 /// A sweep that goes on with its unfinished trials.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ContinuedStep {
     pub sweep: String,
     /// The canonical spec of the step's file.

@@ -89,22 +89,22 @@ pub struct WorkArgs {
 }
 
 /// What becomes of the earlier sweeps of a spec.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct PlanArgs {
     /// Continue the newest sweep of this spec. You can raise limits and epochs in the spec first,
     /// and after its end also change ranges or add search.confirm. Of a pipeline, run only the
     /// steps that have changed or are unfinished
     #[arg(long, conflicts_with = "from_checkpoint")]
     pub resume: bool,
-    /// Run this step of a pipeline again, even if it is unchanged. In place, its old checkpoints
-    /// are moved aside. Implies --resume, and may be repeated
+    /// Run the step or spec with this name again, even if it is unchanged. In place, its old
+    /// checkpoints are moved aside. Implies --resume, and may be repeated
     #[arg(long, value_name = "STEP", value_delimiter = ',')]
     pub rerun: Vec<String>,
-    /// Keep the results of this step if it is not known whether they are up to date; implies
-    /// --resume, and may be repeated
+    /// Keep the results of this step or spec if it is not known whether they are up to date;
+    /// implies --resume, and may be repeated
     #[arg(long, value_name = "STEP", value_delimiter = ',')]
     pub keep: Vec<String>,
-    /// Print which steps of a pipeline would run and why, and start nothing
+    /// Print what would run and why, and start nothing
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -112,11 +112,6 @@ pub struct PlanArgs {
 impl PlanArgs {
     pub fn resumes(&self) -> bool {
         self.resume || !self.rerun.is_empty() || !self.keep.is_empty()
-    }
-
-    /// Whether an option is given that only steps have.
-    pub fn is_for_steps(&self) -> bool {
-        self.dry_run || !self.rerun.is_empty() || !self.keep.is_empty()
     }
 }
 

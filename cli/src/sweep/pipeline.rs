@@ -1,21 +1,23 @@
 //! `run`, `sweep submit` and `validate` for a file with several specs.
 
-mod history;
-mod resume;
+pub(super) mod resume;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bonfire_client::sweep::history::History;
 use bonfire_client::sweep::own;
 use bonfire_client::sweep::pipeline::{self, as_step, find_predecessors};
 use bonfire_client::sweep::plan::Decision;
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::{Conflict, Error, ErrorKind, documents, text};
 use bonfire_domain::messages::command::SweepAction;
-use bonfire_domain::view::{RelatedSweep, StepDocument, SweepDocument, SweepRow, SweepStatus};
+use bonfire_domain::view::{
+    RelatedSweep, StepDocument, StepRuns, SweepDocument, SweepRow, SweepStatus,
+};
 use serde_json::json;
 
-use self::resume::{PlannedStep, Resumption, check_forced};
+use self::resume::{PlannedStep, Resumption};
 use crate::args::{Global, LocalArgs, PlanArgs, Run, Submit};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Outcome};
@@ -24,6 +26,7 @@ use crate::output::message::{MessageKind, tell};
 use crate::output::table::{self, Left};
 use crate::output::{hint, is_json_lines, note, print_result};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt};
+use crate::sweep::resume::single::SinglePlan;
 use crate::sweep::run::with_resume;
 use crate::sweep::{spec, validate};
 
@@ -39,11 +42,6 @@ pub(super) async fn run(global: &Global, args: &Run, files: Vec<SpecFile>) -> Ou
     }
 
     check(&files)?;
-    check_forced(&args.plan, &files)?;
-    if args.plan.dry_run {
-        return dry_run(global, args.local, &args.plan, files).await;
-    }
-
     Foreground::with_pools(
         global,
         IfMissing::Create,
@@ -75,8 +73,8 @@ pub(super) async fn run_in(
 }
 
 /// Whether the specs of a command are treated as steps.
-pub(super) fn are_steps(files: &[SpecFile], args: &PlanArgs) -> bool {
-    args.is_for_steps() || files.iter().any(|file| file.spec.step.file.is_some())
+pub(super) fn are_steps(files: &[SpecFile]) -> bool {
+    files.iter().any(|file| file.spec.step.file.is_some())
 }
 
 /// The only spec of a file as a step, if its last sweep was a step of a pipeline in that file.
@@ -101,11 +99,6 @@ pub(super) async fn last_step_left(
 /// Submits all steps, and prints their names.
 pub(super) async fn submit(global: &Global, args: &Submit, files: Vec<SpecFile>) -> Outcome {
     check(&files)?;
-    check_forced(&args.plan, &files)?;
-    if args.plan.dry_run {
-        return dry_run(global, args.local, &args.plan, files).await;
-    }
-
     let work = async |front: &mut Foreground| submit_in(front, &args.plan, files).await;
     Foreground::with(global, IfMissing::Create, args.local, work).await
 }
@@ -163,24 +156,39 @@ async fn plan_and_create(
 }
 
 /// Prints the plan, and neither starts nor changes a sweep.
-async fn dry_run(
+pub(super) async fn dry_run(
     global: &Global,
     local: LocalArgs,
     args: &PlanArgs,
     mut files: Vec<SpecFile>,
 ) -> Outcome {
+    check(&files)?;
     for file in &mut files {
         file.is_outdated = true;
     }
     let mut has_fleet = false;
     let planned = Foreground::with(global, IfMissing::Fail, local, async |front| {
         has_fleet = true;
-        make_plan(front, args, &mut files).await
+        if !are_steps(&files)
+            && args.resumes()
+            && let Some(steps) = last_step_left(front, &files[0]).await?
+        {
+            files = steps;
+        }
+        if are_steps(&files) {
+            return make_plan(front, args, &mut files).await;
+        }
+        Ok(SinglePlan::of(front, &mut files[0], args).await?.resumption)
     });
     let plan = match planned.await {
         Err(failure) if failure.kind == ErrorKind::NotFound && !has_fleet => {
             find_predecessors(None, &mut files).await?;
-            Resumption::fresh(&files, "it has not run before")
+            Resumption::planned(History::new(
+                &files,
+                StepRuns::new(),
+                &args.rerun,
+                &args.keep,
+            ))
         }
         plan => plan?,
     };
@@ -198,22 +206,6 @@ async fn make_plan(
     args: &PlanArgs,
     files: &mut [SpecFile],
 ) -> Result<Resumption, Error> {
-    // Only an option has made this spec a step.
-    if let [file] = files
-        && file.spec.step.file.is_none()
-    {
-        if args.resumes() && last_step_left(front, file).await?.is_none() {
-            let text = format!(
-                "{} has not run as a pipeline, so --rerun, --keep and --dry-run have no steps to judge",
-                file.path.display()
-            );
-            let hint =
-                "continue its sweep with only --resume, or start a new sweep without --resume";
-            return Err(Error::invalid(text).hint(hint));
-        }
-        *file = as_step(file.clone());
-    }
-
     front.kept = find_predecessors(Some(&front.link.fleet), files).await?;
     let plan = Resumption::of(front, files, args).await?;
     front.kept.extend(plan.sweeps().cloned());

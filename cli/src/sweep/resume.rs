@@ -2,36 +2,31 @@
 //! it.
 
 mod mismatch;
+pub(super) mod single;
 pub(super) mod step;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use bonfire_client::dataset::feature;
-use bonfire_client::sweep::pipeline::place_of;
+use bonfire_client::sweep::history::Equal;
 use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
 use bonfire_client::sweep::steering::{self, Steering};
-use bonfire_client::sweep::step_files::{Surroundings, unrecorded};
 use bonfire_client::sweep::{own, submit};
 use bonfire_client::{Conflict, Error, documents};
+use bonfire_domain::Digest;
 use bonfire_domain::admission::completed;
 use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::spec::{Limits, Spec, SpecText};
-use bonfire_domain::view::{AttemptDocument, SweepRow, SweepStatus};
-use bonfire_domain::{Digest, WallMs};
+use bonfire_domain::view::SweepRow;
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::{Action, Change, ControlSweep};
 
 use self::mismatch::Mismatch;
 use crate::connect::Link;
 use crate::output::note;
-use crate::sweep::foreground::{Ending, Foreground};
-use crate::sweep::{edit, learning_rate, run, spec, validate};
-
-/// So many of the newest trials show when a sweep has last written.
-const LAST_TRIALS_MAX: usize = 32;
-const REPORTS: [&str; 4] = [".log", ".out", ".err", ".md"];
+use crate::sweep::foreground::Foreground;
+use crate::sweep::{edit, learning_rate, spec, validate};
 
 /// A sweep with the same spec, except for some limits, the priority, the ranges of parameters and
 /// `search.confirm`.
@@ -52,50 +47,26 @@ impl Match {
     pub fn adds_work(&self) -> bool {
         !self.limits.is_empty() || self.edits.iter().any(|edits| !edits.is_empty())
     }
-}
 
-/// Continues the newest sweep with the same spec. It first gets raised limits, and another priority
-/// or number of parallel trials.
-/// One that has ended also gets new ranges and `search.confirm`.
-///
-/// # Errors
-/// Exit 3 if there is none, 2 if limits were lowered, or the fleet's refusal.
-pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Error> {
-    let row = prepare(front, file).await?;
-    run::continue_sweep(front, &row).await
-}
-
-/// Like [`resume`], but neither starts nor follows the sweep.
-pub(super) async fn prepare(front: &mut Foreground, file: &SpecFile) -> Result<SweepRow, Error> {
-    let rows = own::sweeps(&front.link.fleet).await?;
-    let mut mismatches = Vec::new();
-    let Some(matched) = search(front, file, &rows, &mut mismatches).await? else {
-        file.check_data()?; // a problem in the spec is the more useful error
-        return Err(mismatch::error(&front.link, file, &mismatches));
-    };
-    update(front, file, matched).await
+    fn to_equal(&self) -> Equal {
+        let edits = self.edits.clone().unwrap_or_default();
+        let mut limits = self.limits;
+        // The edit has the number of trials, so that no new trial starts with the old ranges.
+        if !edits.is_empty() {
+            limits.trials = None;
+        }
+        Equal {
+            row: self.row.clone(),
+            spec: self.spec.clone(),
+            limits,
+            edits,
+        }
+    }
 }
 
 /// Gives a sweep the limits and the search of the file.
-async fn update(
-    front: &mut Foreground,
-    file: &SpecFile,
-    matched: Match,
-) -> Result<SweepRow, Error> {
+async fn update(front: &mut Foreground, matched: Match) -> Result<SweepRow, Error> {
     let name = matched.row.sweep.clone();
-    // `bonfire.tune` compares a function by itself, since equal functions may have other pickles.
-    let is_function = matched.spec.tracking.tags.contains_key("bonfire.call");
-    if !is_function && let Some(change) = change_of_program(&front.link, file, &matched).await? {
-        let flags = front.link.flags();
-        let keep = if matched.row.state == SweepStatus::Completed {
-            format!("to see its results: bonfire sweep show {name}{flags}")
-        } else {
-            format!("to continue it all the same: bonfire sweep resume {name}{flags}")
-        };
-        let failure = Error::invalid(format!("{name} may be outdated: {change}"));
-        return Err(failure.hint(format!("for a new sweep, leave out --resume; {keep}")));
-    }
-
     let is_same = !matched.adds_work();
     let mut edits = matched.edits.unwrap_or_default();
     if !is_same || is_open(&matched.row) {
@@ -186,81 +157,6 @@ pub async fn find_exact(
         .await?
         .filter(|matched| distance(matched) == (false, false, false));
     Ok(matched.map(|matched| matched.row))
-}
-
-/// Why a sweep may not have the code and the data that its program would find now.
-async fn change_of_program(
-    link: &Link,
-    file: &SpecFile,
-    matched: &Match,
-) -> Result<Option<String>, Error> {
-    let Some(program) = &matched.spec.program else {
-        return Ok(None);
-    };
-    if let Some(change) = changed_file(link, file, &matched.spec).await? {
-        return Ok(Some(change));
-    }
-
-    // Workers record no files of a single sweep, so the times of the files must tell.
-    let time =
-        |text: &str| documents::seconds(text).map(|seconds| WallMs((seconds * 1e3).ceil() as u64));
-    let sweep = documents::sweep(&link.fleet, &matched.row.sweep).await?;
-    let mut ends = Vec::new();
-    for trial in sweep.trials.iter().rev().take(LAST_TRIALS_MAX) {
-        let attempts = documents::trial(&link.fleet, &trial.trial)
-            .await?
-            .attempt_history;
-        let end = |attempt: &AttemptDocument| attempt.ended.as_deref().and_then(time);
-        ends.extend(
-            attempts
-                .iter()
-                .map(|attempt| end(attempt).unwrap_or_else(documents::now)),
-        );
-    }
-    let Some((started, ended)) = time(&sweep.started).zip(ends.into_iter().max()) else {
-        return Ok(None);
-    };
-
-    let around = Surroundings {
-        folder: program.here.as_ref().map(|here| here.folder.clone()),
-        pipeline: place_of(&file.path).display().to_string(),
-        ..Surroundings::default()
-    };
-    Ok(unrecorded(program, None, started..=ended, &around)
-        .into_iter()
-        .next())
-}
-
-/// Names an uploaded file of a program that has changed since its sweep was submitted. The spec,
-/// logs, notes and new files at the top of the project, such as exports, do not count.
-async fn changed_file(
-    link: &Link,
-    file: &SpecFile,
-    stored: &Spec,
-) -> Result<Option<String>, Error> {
-    let Some((program, old)) = stored
-        .program
-        .as_ref()
-        .and_then(|one| Some((one, one.archive?)))
-    else {
-        return Ok(None);
-    };
-    let unreadable = |e| Error::failed(format!("cannot read the files of the command: {e}"));
-    let files = file.program_files()?;
-    if files.blob().map_err(unreadable)? == old {
-        return Ok(None);
-    }
-
-    let counts = |path: &Path| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let is_named = program.command.iter().any(|word| word.contains(&*name));
-        let is_report = REPORTS.iter().any(|ending| name.ends_with(ending));
-        path.file_name() != file.path.file_name() && (is_named || !is_report)
-    };
-    let archive = link.fleet.blobs().get(old.digest, old.bytes).await?;
-    let differences = files.differences(&archive, false).map_err(unreadable)?;
-    let first = differences.into_iter().find(|(path, _)| counts(path));
-    Ok(first.map(|(path, how)| format!("{} {how}", path.display())))
 }
 
 /// The newest sweep with the same spec, or else the newest one with other limits, or else with

@@ -8,6 +8,7 @@ pub mod files;
 pub mod findings;
 pub mod follow;
 pub mod here;
+pub mod history;
 pub mod inputs;
 pub mod job;
 mod left_out;

@@ -1,8 +1,10 @@
-//! Reports the files that a step of a pipeline names, at the start and at the end of its program.
-//! `--resume` compares those files with what it finds later.
+//! Reports the files that a program names, at its start and at its end. `--resume` compares those
+//! files with what it finds later.
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use bonfire_domain::model::arguments::{InputPlaceholders, command_of};
 use bonfire_domain::model::step_files::{FileReport, LISTED_MAX, OutputsInPlace, path_in};
@@ -13,7 +15,7 @@ use bonfire_store::listing::{list, list_project, listed_paths, named_paths, path
 
 use crate::here::keep_matches;
 
-/// The most files of one folder that the command names. Each trial of a search lists them twice.
+/// The most files of one folder that the command names.
 const FOLDER_FILES_MAX: usize = 250;
 /// The most matches of `keep` that a trial of a search or an array reports.
 const OUTPUTS_OF_TASK_MAX: usize = 100;
@@ -21,6 +23,8 @@ const OUTPUTS_OF_TASK_MAX: usize = 100;
 pub(super) struct StepFiles {
     named: BTreeSet<String>,
     listed: BTreeSet<String>,
+    /// The large folders that are only listed if the trial seems to have written there.
+    large: BTreeMap<String, Glance>,
     /// The folder whose code is listed.
     project: Option<String>,
     /// The roots that existed at the start.
@@ -29,10 +33,11 @@ pub(super) struct StepFiles {
 }
 
 impl StepFiles {
-    /// Reports the start. `None` if there is nothing to report: the program is no step, the paths
-    /// are those of a container, or another member reports.
+    /// Reports the start. `None` if there is nothing to report: the program is no step and runs
+    /// in a copy, the paths are those of a container, or another member reports.
     pub fn start(trial: &Trial<'_>, program: &Program, sweep: &Spec) -> Option<StepFiles> {
-        if sweep.step.file.is_none() || program.image.is_some() || !trial.is_reporter() {
+        let is_recorded = sweep.step.file.is_some() || program.here.is_some();
+        if !is_recorded || program.image.is_some() || !trial.is_reporter() {
             return None;
         }
 
@@ -45,14 +50,32 @@ impl StepFiles {
         // One trial's listing is enough to see whether the code has changed since the sweep began.
         let is_first = trial.begin.order.id.trial.number == 0;
         let here = program.here.as_ref();
-        let project = if is_first && program.files == ["."] {
+        // A bare command may run in a huge folder, such as a home, and must not wait for its
+        // listing.
+        let has_results = sweep.step.file.is_some()
+            || sweep.search.is_some()
+            || !program.checkpoint_files.is_empty()
+            || program.keep.as_ref().is_some_and(|keep| !keep.is_empty());
+        let project = if is_first && has_results && program.files == ["."] {
             here.map(|here| here.folder.clone())
         } else {
             None
         };
 
+        // The same goes for a large folder of data, which would cost each trial seconds.
+        let mut large = BTreeMap::new();
+        if !is_first {
+            let shared = &named_paths(program, &program.command) | &paths_in_env(program);
+            large.extend(
+                shared
+                    .into_iter()
+                    .filter_map(|root| Some((root.clone(), glance(&root)?))),
+            );
+        }
+
         let mut files = StepFiles {
             named,
+            large,
             project,
             listed: listed_paths(program),
             found: BTreeSet::new(),
@@ -132,6 +155,14 @@ impl StepFiles {
             .chain(self.named.difference(&self.listed))
         {
             let is_listed = self.listed.contains(root);
+            if !is_listed
+                && self
+                    .large
+                    .get(root)
+                    .is_some_and(|first| glance(root).as_ref() == Some(first))
+            {
+                continue;
+            }
             let files_max = if is_listed {
                 room
             } else {
@@ -151,6 +182,29 @@ impl StepFiles {
         }
         report
     }
+}
+
+/// The times of a folder and of its first entries.
+type Glance = Vec<(PathBuf, Option<SystemTime>)>;
+
+/// `None` unless the path is a folder with more entries than are listed one by one.
+fn glance(root: &str) -> Option<Glance> {
+    // Level by level, because the upper folders show new files below them.
+    let mut paths = vec![PathBuf::from(root)];
+    let mut next = 0;
+    while paths.len() <= FOLDER_FILES_MAX {
+        let entries = fs::read_dir(paths.get(next)?)
+            .into_iter()
+            .flatten()
+            .flatten();
+        paths.extend(entries.map(|entry| entry.path()).take(FOLDER_FILES_MAX));
+        next += 1;
+    }
+    let with_time = |path: PathBuf| {
+        let time = path.metadata().and_then(|entry| entry.modified()).ok();
+        (path, time)
+    };
+    Some(paths.into_iter().map(with_time).collect())
 }
 
 fn send(trial: &Trial<'_>, report: FileReport) {

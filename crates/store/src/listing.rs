@@ -36,6 +36,10 @@ pub fn is_code(path: &str) -> bool {
     CODE.iter().any(|extension| path.ends_with(extension))
 }
 
+pub fn is_setting(path: &str) -> bool {
+    SETTINGS.iter().any(|extension| path.ends_with(extension))
+}
+
 /// The words of a command that may be paths, in the order of the command.
 pub fn candidate_names(command: &[String]) -> Vec<String> {
     let parts: Vec<&str> = command
@@ -163,16 +167,19 @@ pub fn list(root: &str, is_listed: bool, files_max: usize) -> Option<Listing> {
     Some(listing)
 }
 
-/// Lists the code and the settings of a project. If there are too many, those at its top come
-/// first, and the listing is partial if it lacks code.
-pub fn list_project(folder: &str) -> Listing {
-    let is_setting = |name: &str| SETTINGS.iter().any(|extension| name.ends_with(extension));
+/// The code and then the settings of a project, each with those at its top first.
+pub fn names_in_project(folder: &str) -> Vec<String> {
     let names = names_below(Path::new(folder), true);
     let mut names: Vec<String> = names
         .filter(|name| is_code(name) || is_setting(name))
         .collect();
     names.sort_by_key(|name| (!is_code(name), name.matches('/').count()));
+    names
+}
 
+/// Lists the first of [`names_in_project`]. The listing is partial if it lacks code.
+pub fn list_project(folder: &str) -> Listing {
+    let names = names_in_project(folder);
     let is_partial = names.get(LISTED_MAX).is_some_and(|name| is_code(name));
     let files = names.into_iter().take(LISTED_MAX).filter_map(|name| {
         let stamp = stamp(&Path::new(folder).join(&name), true)?;

@@ -31,15 +31,8 @@ def journals(connection: Connection) -> Path | None:
     return None if connection.is_remote else connection.data / "opened"
 
 
-class Comparison(NamedTuple):
-    """Why the values in a sweep may not be those of the present call."""
-
-    change: str | None
-    doubt: str | None
-
-
-def compare(sweep: Document, inputs: Inputs, folder: Path | None) -> Comparison:
-    """folder: that of `journals`."""
+def why_outdated(sweep: Document, inputs: Inputs, folder: Path | None) -> str | None:
+    """Why the values in a sweep may not be those of the present call. folder: that of `journals`."""
     name, record = sweep["sweep"], Record.of(sweep)
     changed, unknown = set(), set(inputs.unknown)
     for path, stamp in _entries(record, folder and folder / name):
@@ -53,10 +46,12 @@ def compare(sweep: Document, inputs: Inputs, folder: Path | None) -> Comparison:
     for warning in sweep.get("warnings", ()):
         if warning["topic"] == _opened.TOPIC:
             unknown.add(warning["text"].removeprefix(_opened.CANNOT_COMPARE))
-    verb = "has" if len(changed) == 1 else "have"
-    change = f"{_listed(changed)} {verb} changed since {name} began"
-    doubt = f"the values of {name} may be outdated, because {_opened.CANNOT_COMPARE}{_listed(unknown)}"
-    return Comparison(change if changed else None, doubt if unknown else None)
+    if changed:
+        verb = "has" if len(changed) == 1 else "have"
+        return f"{_listed(changed)} {verb} changed since {name} began"
+    if unknown:
+        return f"the values of {name} may be outdated, because {_opened.CANNOT_COMPARE}{_listed(unknown)}"
+    return None
 
 
 def mixture(sweep: Document, folder: Path | None) -> Iterator[str]:

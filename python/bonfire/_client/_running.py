@@ -43,7 +43,6 @@ class Run:
         self.latest: Message | None = None
         """Its progress."""
         self.on_submitted: Callable[[str], None] = lambda name: None
-        self.on_resumed: Callable[[str], None] = lambda name: None
         self._path, self._resources, self._hides_spec = path, resources, hides_spec
         self._call: Call | None = None
         self._shown: set[str] = set()
@@ -150,7 +149,7 @@ class Run:
             return
         if self._hides_spec:
             text = text.replace(*_FOR_FUNCTIONS)
-            # It only matters when a later call uses the stored values; see `_inputs.compare`.
+            # It only matters when a later call uses the stored values; see `_inputs.why_outdated`.
             if kind == "warning" and CANNOT_COMPARE in text:
                 return
         # The user is doing something else by now.
@@ -170,9 +169,8 @@ class Run:
             self.progress.note(text)
         if kind in ("submitted", "resumed"):
             self.name = message["sweep"]
-            (self.on_resumed if kind == "resumed" else self.on_submitted)(
-                message["sweep"]
-            )
+            if kind == "submitted":
+                self.on_submitted(message["sweep"])
             if self._is_in_background:
                 self._has_begun.set()
 

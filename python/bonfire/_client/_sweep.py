@@ -6,7 +6,7 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -33,6 +33,8 @@ def run(
     workers: int | None = None,
     slots: int | None = None,
     resume: bool = False,
+    rerun: Iterable[str] = (),
+    keep: Iterable[str] = (),
     wait: bool = True,
     quiet: bool = False,
 ) -> Sweep | Any:
@@ -49,6 +51,8 @@ def run(
         workers: The number of workers to start on this machine.
         slots: The number of trials that each of them runs at once; by default its cores.
         resume: Continue the newest sweep of this spec.
+        rerun: Like `resume`, but the steps or the spec with these names run again in any case.
+        keep: Like `resume`, but these keep their results if it is not known whether they are up to date.
         wait: With False, return as soon as the sweep runs.
         quiet: Show only warnings, and no progress.
     """
@@ -56,6 +60,9 @@ def run(
     options = {"workers": workers, "slots": slots}
     arguments = [f"--{name}={n}" for name, n in options.items() if n is not None]
     arguments += ["--resume"] * resume
+    for flag, names in {"rerun": rerun, "keep": keep}.items():
+        listed = [names] if isinstance(names, str) else names
+        arguments += [f"--{flag}={name}" for name in listed]
     with ExitStack() as resources:
         if isinstance(spec, Mapping):
             folder = tempfile.TemporaryDirectory(prefix="bonfire-")

@@ -53,7 +53,7 @@ def tune(
     token_file: AnyPath | None = None,
     pool: AnyPath | None = None,
     data: AnyPath | None = None,
-    resume: bool = True,
+    resume: bool | Literal["keep"] = True,
     wait: bool = True,
     in_process: bool = False,
     quiet: bool = False,
@@ -84,7 +84,8 @@ def tune(
         pool: A file with the pools of a cluster, which then provide the workers.
         data: The results folder on this machine; by default `./bonfire-data`.
         resume: With False, start a new sweep even if the same call has made one, as after a change
-            of data that is not in `files`.
+            of data that is not in `files`. With "keep", go on with that sweep even if what its
+            trials have read has changed, or cannot be compared.
         wait: With False, return as soon as the sweep runs.
         in_process: Call the function in this process, one trial after the other: for a debugger,
             or if it cannot be sent.
@@ -252,16 +253,16 @@ class _Request:
         choices = self.space.choices
         return _function.identify(self.function, choices, self.metrics, self.files)
 
-    def continue_or_start(self, run: Run, resume: bool) -> Document:
+    def continue_or_start(self, run: Run, resume: bool | Literal["keep"]) -> Document:
         sweep = self._continue_or_start(run, resume)
         for doubt in _inputs.mixture(sweep, _inputs.journals(run.connection)):
             run.progress.warn(f"warning: {doubt}; resume=False starts a new sweep")
         return sweep
 
-    def _continue_or_start(self, run: Run, resume: bool) -> Document:
+    def _continue_or_start(self, run: Run, resume: bool | Literal["keep"]) -> Document:
         record = self.record._replace(versions=self.inputs.versions)
         earlier = Earlier(run, self.spec["name"], record) if resume else None
-        if earlier and (document := self._continue(earlier)):
+        if earlier and (document := self._continue(earlier, resume == "keep")):
             return document
 
         def on_submitted(name: str) -> None:
@@ -276,13 +277,10 @@ class _Request:
         arguments = self._write(record.add_to(self.spec))
         return run.result(run.call(arguments))
 
-    def _continue(self, earlier: Earlier) -> Document | None:
-        run = earlier.run
-        run.on_resumed = lambda name: self._warn_of_stored(
-            run, run.connection.read("sweep", "show", name)
-        )
+    def _continue(self, earlier: Earlier, is_kept: bool) -> Document | None:
         for record in earlier.records():
-            if obstacle := self._why_outdated(run, earlier.newest(record)):
+            name = earlier.newest(record)
+            if not is_kept and (obstacle := self._why_outdated(earlier.run, name)):
                 earlier.obstacle = obstacle
                 return None
             if document := earlier.resume(self._write(record.add_to(self.spec))):
@@ -292,28 +290,16 @@ class _Request:
     def _why_outdated(self, run: Run, name: str) -> str | None:
         """Why an ended sweep cannot stand for this call. One that has not ended never starts over by itself."""
         sweep = run.connection.read("sweep", "show", name)
-        found = _inputs.compare(sweep, self.inputs, _inputs.journals(run.connection))
-        if sweep["state"] not in ("running", "paused"):
-            return found.change or found.doubt
-        if found.change:
+        why = _inputs.why_outdated(sweep, self.inputs, _inputs.journals(run.connection))
+        epochs = (Record.of(sweep) or self.record).epochs or math.inf
+        if not self.may_resume and (self.record.epochs or 0) > epochs:
+            why = f"the function does not load bonfire.resume, so the trials of {name} cannot get more epochs"
+        if why and sweep["state"] in ("running", "paused"):
             raise RuntimeError(
-                f"{found.change}, and that sweep has not ended; resume=False starts a new one, "
-                "and the same call continues it once the change is undone"
+                f"{why}. That sweep has not ended: "
+                'resume="keep" continues it all the same, and resume=False starts a new one'
             )
-        return None
-
-    def _warn_of_stored(self, run: Run, sweep: Document) -> None:
-        """Says why the values in this sweep may not be those of the present call."""
-        found = _inputs.compare(sweep, self.inputs, _inputs.journals(run.connection))
-        doubts = [found.doubt] if found.doubt else []
-        first = (Record.of(sweep) or self.record).epochs or math.inf
-        if not self.may_resume and (self.record.epochs or 0) > first:
-            doubts.append(
-                f"the function does not load bonfire.resume, so with more epochs the trials of {sweep['sweep']} begin again, "
-                "and their earlier values may still count"
-            )
-        for doubt in doubts:
-            run.progress.warn(f"warning: {doubt}; resume=False starts a new sweep")
+        return why
 
     def _write(self, spec: Spec) -> list[str]:
         """Returns the arguments of `bonfire run`."""

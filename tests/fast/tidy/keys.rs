@@ -23,6 +23,10 @@ const ALLOWED: &[(&str, &str)] = &[
         "crates/client/src/sweep/here.rs",
         "the variables of the shell",
     ),
+    (
+        "crates/client/src/sweep/step_files/unrecorded.rs",
+        "the variables of a program",
+    ),
     ("cli/src/mlflow/folder.rs", "MLflow's folders"),
     (
         "cli/src/mlflow/server.rs",

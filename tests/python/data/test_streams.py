@@ -199,9 +199,11 @@ def test_topics(server, kafka):
     kafka.send("clicks", *({"id": n} for n in range(100, 120)), partition=1)
     apply(server, "clicks", f"source: {{ url: '{kafka.url}/clicks' }}\n")
     assert sorted(map(int, column(server, "clicks"))) == list(range(120))
-    kafka.send("clicks", {"id": 120}, None, partition=2)
+    kafka.send("clicks", {"id": 120}, partition=2)
     server.run("dataset", "update", "clicks")
     server.run("dataset", "update", "clicks")
+    kafka.send("clicks", {"id": 121}, None, partition=2)
+    assert "partition 2, message 2: it deletes a row" in refused_update(server, "clicks")
     assert sorted(map(int, column(server, "clicks"))) == list(range(121))
     assert "security" in refused(server, "dataset", "add", f"{kafka.url}/clicks?acks=all", "--name", "a")
 

@@ -7,6 +7,7 @@ import socket
 import sqlite3
 import subprocess
 import tempfile
+import time
 from contextlib import closing
 from pathlib import Path
 
@@ -15,6 +16,7 @@ import pytest
 from support import python_module
 from support.fleet import fleet
 from support.python_module import GRID, values
+from support.waiting import wait_until
 
 bonfire = python_module.bonfire
 
@@ -163,3 +165,21 @@ def test_data_that_changes_during_a_sweep_is_named(told, tmp_path):
         return (tmp_path / "rows").write_text((tmp_path / "rows").read_text() + "1")
 
     assert f"different versions of {tmp_path}/rows," in told(objective, parallel=1)
+
+
+def test_an_unfinished_sweep_in_doubt_goes_on_only_if_the_user_says_so(bonfire, tmp_path):
+    def objective(x):
+        while x == 2 and subprocess.call(["test", "-e", tmp_path / "go"]) and not bonfire.should_stop():
+            time.sleep(0.05)
+        return x + subprocess.call(["true"])
+
+    def tune(**options):
+        return bonfire.tune(objective, {"x": [1, 2]}, parallel=1, **options, **GRID)
+
+    first = tune(wait=False)
+    wait_until(lambda: any(trial["state"] == "completed" for trial in bonfire.load().trials))
+    first.pause()
+    (tmp_path / "go").touch()
+    with pytest.raises(RuntimeError, match=r'cannot compare what the program .* resume="keep"'):
+        tune()
+    assert tune(resume="keep").name == first.name and values(bonfire.load()) == [1, 2]

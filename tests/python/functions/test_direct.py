@@ -243,7 +243,7 @@ def test_views_stay_and_what_outdates_values_is_named(bonfire, own, tmp_path, ca
     assert "trials compute cached.f again" in warnings_of(module.g, tmp_path)
     assert values(bonfire.tune(objective, {"x": [3]}, epochs=2, **GRID)) == [6]
     bonfire.tune(objective, {"x": [3]}, epochs=3, **GRID)
-    assert "earlier values may still count" in capsys.readouterr().err
+    assert "is a new sweep, because the function does not load bonfire.resume" in capsys.readouterr().err
     scale.write_text("1")
     assert values(bonfire.tune(objective, {"x": [3]}, epochs=3, **GRID)) == [3]
     with pytest.raises(Exception, match="saves after its yield"):

@@ -229,9 +229,9 @@ def test_trials_in_this_process_raise_and_continue(bonfire, monkeypatch):
         tune()
     for error in (KeyboardInterrupt, ZeroDivisionError):
         with pytest.raises(error):
-            tune(in_process=True)
+            tune(in_process=True, resume="keep")
         assert bonfire.load().state == "paused"
-    sweep = tune(in_process=True)
+    sweep = tune(in_process=True, resume="keep")
     reasons = {trial["parameters"]["x"]: trial["reason"] for trial in sweep.trials}
     assert values(sweep) == [1, 4] and "ZeroDivisionError: of x" in reasons[2] and "nan" in reasons[3]
     assert len(command("sweep", "list")) == 1

@@ -159,7 +159,10 @@ def test_a_step_starts_from_the_winner_of_an_earlier_step(here):
     (here.path / "p.yaml").write_text(f"{json.dumps(first)}\n---\n{json.dumps(second)}\n")
     source, step = (one["best"]["trial"] for one in here.json("run", "p.yaml")["steps"])
     assert logits(here, step, "rows.csv", "abc") == pytest.approx(logits(here, source, "rows.csv", "abc"), abs=1e-5)
-    here.run("trial", "refit", step)
+    assert "best before its first step" in here.attempt("trial", "refit", step).stderr
+
+    steps = here.json("run", "p.yaml", "--set=s:optimizer.lr=0.0001", "--set=t:optimizer.lr=0.01")["steps"]
+    here.run("trial", "refit", steps[1]["best"]["trial"])
 
 
 def test_on_real_rows_with_a_new_class_a_warm_start_needs_fewer_steps(here):

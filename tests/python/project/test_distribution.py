@@ -92,6 +92,7 @@ class Kernel:
         """Returns the further outputs when the progress bar has so many trials and a best value."""
         outputs = self.outputs(code)
         for output in outputs:
+            assert "ename" not in output, output["evalue"]
             bar = re.match(r'<progress value="(\d+)".* best value', output.get("data", {}).get("text/html", ""))
             if bar and int(bar[1]) >= trials:
                 return outputs
@@ -99,13 +100,16 @@ class Kernel:
 
 
 # A trial begins only when it can remove a file from a folder, so the sweep cannot end before it is interrupted.
+# A trial that listed the tickets would make them its data, and `tune` refuses to go on with other data.
 TAKE_TICKET = """
-    import contextlib, time
-    while not bonfire.resume and not bonfire.should_stop():
-        with contextlib.suppress(StopIteration, FileNotFoundError):
-            next(Path({!r}).iterdir()).unlink()
+    import contextlib, itertools, time
+    for ticket in itertools.cycle(range(200)):
+        if bonfire.resume or bonfire.should_stop():
             break
-        time.sleep(0.05)
+        with contextlib.suppress(FileNotFoundError):
+            Path({!r}, str(ticket)).unlink()
+            break
+        time.sleep(0.001)
 """
 
 

@@ -1,37 +1,43 @@
-//! `--resume`, `--rerun` and `--dry-run` for a pipeline: makes the plan, shows the plan, and turns
-//! the plan into one request.
+//! `--resume`, `--rerun` and `--dry-run`: makes the plan of a pipeline, shows a plan, and turns it
+//! into one request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
+use bonfire_client::sweep::history::History;
 use bonfire_client::sweep::inputs::content;
 use bonfire_client::sweep::leftovers::MovedAside;
-use bonfire_client::sweep::plan::{Decision, Need, Plan, needs, plan};
+use bonfire_client::sweep::pipeline;
+use bonfire_client::sweep::plan::{Decision, Need, Plan, Step, needs, plan};
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::{Error, text};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::cluster::input_folder::InputQuery;
 use bonfire_domain::model::step_settings::{self, MEMORY};
 use bonfire_domain::spec::nearest;
-use bonfire_domain::view::StepRun;
+use bonfire_domain::view::{StepRun, StepRuns};
 use bonfire_proto::bodies::{ContinuedStep, ResumeBody, StepBody};
 use serde::Serialize;
 
-use super::history::History;
 use crate::args::PlanArgs;
 use crate::output::{note, warn};
 use crate::sweep::foreground::Foreground;
+use crate::sweep::resume::step::compare_runs;
 
 const TASKS_SHOWN_MAX: usize = 5;
+/// How long to wait for a sweep that is stopping. After that, the sweep counts as cancelled.
+const ENDING_MAX: Duration = Duration::from_secs(120);
+const POLL_EVERY: Duration = Duration::from_millis(200);
 
-pub(super) struct Resumption {
+pub struct Resumption {
     history: History,
     plan: Plan,
 }
 
 /// An entry of what `--dry-run` prints.
 #[derive(Serialize)]
-pub(super) struct PlannedStep {
+pub struct PlannedStep {
     step: String,
     /// `stays`, `continues`, `runs`, `runs_if_inputs_differ` or `refuses`.
     action: &'static str,
@@ -49,7 +55,7 @@ pub(super) struct PlannedStep {
 
 /// # Errors
 /// `--rerun` or `--keep` names something else than a step, or both name the same step.
-pub(super) fn check_forced(args: &PlanArgs, files: &[SpecFile]) -> Result<(), Error> {
+pub fn check_forced(args: &PlanArgs, files: &[SpecFile]) -> Result<(), Error> {
     if let Some(step) = args.keep.iter().find(|step| args.rerun.contains(step)) {
         return Err(
             Error::invalid(format!("--rerun and --keep both name {step}"))
@@ -72,16 +78,21 @@ pub(super) fn check_forced(args: &PlanArgs, files: &[SpecFile]) -> Result<(), Er
 }
 
 impl Resumption {
-    /// The plan that runs all steps, and leaves earlier sweeps alone.
-    pub fn fresh(files: &[SpecFile], why: &str) -> Resumption {
-        let runs = |file: &SpecFile| {
-            let why = why.to_owned();
-            (file.spec.name.clone(), Decision::Runs { why })
+    /// The plan of a command without `--resume`: it runs all steps, and leaves earlier sweeps
+    /// alone.
+    pub fn fresh(mut history: History) -> Resumption {
+        history.runs.clear();
+        let runs = |step: &Step| {
+            let why = "the command has no --resume".to_owned();
+            (step.name.clone(), Decision::Runs { why })
         };
-        Resumption {
-            history: History::default(),
-            plan: files.iter().map(runs).collect(),
-        }
+        let plan = history.steps.iter().map(runs).collect();
+        Resumption { history, plan }
+    }
+
+    pub fn planned(history: History) -> Resumption {
+        let plan = plan(&history.steps);
+        Resumption { history, plan }
     }
 
     pub async fn of(
@@ -90,18 +101,28 @@ impl Resumption {
         args: &PlanArgs,
     ) -> Result<Resumption, Error> {
         if !args.resumes() {
-            return Ok(Resumption {
-                history: History::of_leftovers(front, files).await?,
-                ..Resumption::fresh(files, "the command has no --resume")
-            });
+            let mut runs = StepRuns::new();
+            if files.iter().any(|file| file.spec.runs_in_place()) {
+                runs = pipeline::runs(&front.link, files, None).await?;
+            }
+            return Ok(Resumption::fresh(History::new(files, runs, &[], &[])));
         }
-        let mut history = History::read(front, files, args).await?;
+
+        let runs = settled_runs(front, files).await?;
+        let mut history = History::new(files, runs, &args.rerun, &args.keep);
+        for (position, file) in files.iter().enumerate() {
+            let name = &file.spec.name;
+            let compared = compare_runs(front, file, history.runs_of(name)).await;
+            let compared = compared.map_err(|failure| failure.context(name))?;
+            history
+                .add_runs(&front.link.fleet, position, file, compared)
+                .await?;
+        }
 
         // Each round takes one sweep out of the plan, whose step then may have needs of its own.
         let mut whole = BTreeSet::new();
         loop {
-            let plan = plan(&history.steps);
-            let mut resumption = Resumption { history, plan };
+            let mut resumption = Resumption::planned(history);
             let lost = resumption.lost_in_fleet(front, files, &mut whole).await?;
             let Some((sweep, why)) = lost else {
                 return Ok(resumption);
@@ -310,7 +331,7 @@ impl Resumption {
             return None;
         };
         let run = self.run(file, sweep)?;
-        let (equal, verdict) = self.history.equal.get(sweep)?;
+        let (equal, _) = self.history.equal.get(sweep)?;
         let mut submitted = step_settings::submitted(&file.spec);
         let mut steering = step_settings::changed_steering(&run.submitted, &submitted);
 
@@ -342,8 +363,17 @@ impl Resumption {
             limits: equal.limits,
             edits: equal.edits.clone(),
             submitted,
-            redone: verdict.tasks.keys().copied().collect(),
+            redone: self.redone_tasks(sweep),
         })
+    }
+
+    /// The completed tasks of an array that run again.
+    pub fn redone_tasks(&self, sweep: &str) -> Vec<u32> {
+        let verdict = self.history.equal.get(sweep).map(|(_, verdict)| verdict);
+        verdict
+            .into_iter()
+            .flat_map(|verdict| verdict.tasks.keys().copied())
+            .collect()
     }
 
     fn run(&self, file: &SpecFile, sweep: &str) -> Option<&StepRun> {
@@ -422,6 +452,29 @@ impl Resumption {
                     "{sweep} is no longer in the file; this cancels it"
                 ));
             }
+        }
+    }
+}
+
+/// Waits for sweeps that are stopping, because those may then continue from their checkpoints.
+async fn settled_runs(front: &mut Foreground, files: &[SpecFile]) -> Result<StepRuns, Error> {
+    let began = Instant::now();
+    let mut is_noted = false;
+    loop {
+        let runs = pipeline::runs(&front.link, files, None).await?;
+        let mut newest = runs.values().filter_map(|runs| runs.first());
+        let Some(ending) = newest.find(|run| run.is_ending) else {
+            return Ok(runs);
+        };
+        if began.elapsed() > ENDING_MAX || front.needs_workers().await? {
+            return Ok(runs);
+        }
+        if !std::mem::replace(&mut is_noted, true) {
+            note(&format!("waiting for {}, which is ending", ending.sweep));
+        }
+        tokio::select! {
+            () = front.signals.next() => return Err(Error::failed("stopped before anything was changed")),
+            () = tokio::time::sleep(POLL_EVERY) => {}
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 
+use bonfire_client::sweep::history::{Comparison, drops_winner};
 use bonfire_client::sweep::pipeline::has_other_program;
 use bonfire_client::sweep::program::image_to_upload;
 use bonfire_client::sweep::spec_file::SpecFile;
@@ -10,8 +11,8 @@ use bonfire_client::{Error, documents};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::step_settings::excuse_edits;
 use bonfire_domain::search::SamplerKind;
-use bonfire_domain::spec::{Limits, Spec};
-use bonfire_domain::view::{StepRun, SweepRow};
+use bonfire_domain::spec::Spec;
+use bonfire_domain::view::StepRun;
 
 use super::{Match, Stored, compare, with_same_data};
 use crate::sweep::foreground::Foreground;
@@ -19,17 +20,7 @@ use crate::sweep::foreground::Foreground;
 /// A larger archive is not downloaded only to name the file that differs.
 const NAMED_ARCHIVE_BYTES_MAX: u64 = 32 << 20;
 
-/// A sweep that has the spec, the uploaded files and the data of its step.
-pub struct Equal {
-    pub row: SweepRow,
-    pub spec: Spec,
-    /// More trials or epochs.
-    pub limits: Limits,
-    /// Other ranges.
-    pub edits: Vec<(String, String)>,
-}
-
-/// For each of the `runs`, the sweep or what differs.
+/// One comparison for each of the `runs`.
 ///
 /// # Errors
 /// The fleet does not answer, or files cannot be read.
@@ -37,7 +28,7 @@ pub async fn compare_runs(
     front: &mut Foreground,
     file: &SpecFile,
     runs: &[StepRun],
-) -> Result<Vec<Result<Equal, String>>, Error> {
+) -> Result<Vec<Comparison>, Error> {
     if runs.is_empty() {
         return Ok(Vec::new());
     }
@@ -97,28 +88,15 @@ pub async fn compare_runs(
     let result = |run: &StepRun| {
         let mut own = matches.extract_if(.., |matched| matched.row.sweep == run.sweep);
         let difference = differences.remove(run.sweep.as_str());
-        own.next()
-            .map(Equal::from)
-            .ok_or_else(|| difference.unwrap_or_else(|| other_data.clone()))
+        match own.next() {
+            Some(matched) => Comparison::Equal(Box::new(matched.to_equal())),
+            None => Comparison::Differs {
+                why: difference.unwrap_or_else(|| other_data.clone()),
+                gets_work: false,
+            },
+        }
     };
     Ok(runs.iter().map(result).collect())
-}
-
-impl From<Match> for Equal {
-    fn from(matched: Match) -> Equal {
-        let edits = matched.edits.unwrap_or_default();
-        let mut limits = matched.limits;
-        // The edit has the number of trials, so that no new trial starts with the old ranges.
-        if !edits.is_empty() {
-            limits.trials = None;
-        }
-        Equal {
-            row: matched.row,
-            spec: matched.spec,
-            limits,
-            edits,
-        }
-    }
 }
 
 /// The file with those values of a `stored` spec that are no part of the fingerprint, or that the
@@ -155,12 +133,6 @@ fn comparable(file: &SpecFile, stored: &Spec, run: &StepRun) -> SpecFile {
 
 fn folder_of(spec: &Spec) -> Option<&String> {
     Some(&spec.program.as_ref()?.here.as_ref()?.folder)
-}
-
-/// Whether a search has found its best trial outside the ranges that `spec` has.
-pub fn drops_winner(spec: &Spec, run: &StepRun) -> bool {
-    let both = spec.search.as_ref().zip(run.winner_parameters.as_ref());
-    both.is_some_and(|(search, winner)| !search.space.contains(winner))
 }
 
 /// What else differs, although the sweep has passed the comparison of single sweeps.

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bonfire_domain::Digest;
+use bonfire_domain::model::secrets::secrets_in;
 use bonfire_domain::spec::Here;
 
 use super::spec_file::SpecFile;
@@ -31,6 +33,17 @@ pub(super) fn take_shell(here: &mut Here, token: &str) {
     here.umask = status
         .lines()
         .find_map(|line| u32::from_str_radix(line.strip_prefix("Umask:")?.trim(), 8).ok());
+}
+
+/// The variables that a program in place would get now, as a query for earlier sweeps has them.
+pub(super) fn shell_digests(token: &str) -> BTreeMap<String, Digest> {
+    let mut here = Here::default();
+    take_shell(&mut here, token);
+    let variables = here.shell.into_iter();
+    variables
+        .filter(|(name, value)| secrets_in(name, value).is_empty())
+        .map(|(name, value)| (name, Digest::of(value.as_bytes())))
+        .collect()
 }
 
 /// Adds what lets a worker check that it has the same folder, and this shell's limit of open files.

@@ -266,14 +266,25 @@ pub async fn submit(client: &Client, body: &ResumeBody) -> Result<Vec<String>, E
     }
 }
 
-/// The earlier sweeps of these steps.
+/// The earlier sweeps of these specs.
+///
+/// - `sweep`: a sweep that must be among them.
 ///
 /// # Errors
 /// The fleet does not answer.
-pub async fn runs(client: &Client, files: &[SpecFile]) -> Result<StepRuns, Error> {
-    let query = StepRunsQuery {
+pub async fn runs(
+    client: &Client,
+    files: &[SpecFile],
+    sweep: Option<&str>,
+) -> Result<StepRuns, Error> {
+    let mut query = StepRunsQuery {
         file: files.first().and_then(|file| file.spec.step.file),
         steps: files.iter().map(|file| file.spec.name.clone()).collect(),
+        sweep: sweep.map(str::to_owned),
+        shell: BTreeMap::new(),
     };
+    if files.iter().any(|file| file.spec.runs_in_place()) {
+        query.shell = super::here::shell_digests(client.fleet.token().expose());
+    }
     client.api().post("/v1/steps/runs", &query).await
 }

@@ -1,4 +1,5 @@
-//! The plan of `--resume`: which steps of a pipeline stay, which continue, and which run again.
+//! The plan of `--resume`: which steps of a pipeline stay, which continue, and which run again. A
+//! single spec counts as a pipeline of one step.
 //!
 //! The plan does no I/O. Its caller has compared each earlier sweep of a step with the step's own
 //! spec, code and data. The plan adds what follows from the predecessors.
@@ -15,6 +16,8 @@ use bonfire_domain::cluster::list_names;
 pub struct Step {
     pub name: String,
     pub predecessors: Vec<Edge>,
+    /// Whether this is a spec by itself. Its sweep, if it has work left, never starts over unasked.
+    pub is_single: bool,
     /// Whether `--rerun` names the step.
     pub is_forced: bool,
     /// Whether `--keep` names the step.
@@ -32,6 +35,10 @@ pub struct Step {
 pub struct Leftovers {
     /// A new run would load these, and train nothing.
     pub checkpoints: Vec<String>,
+    /// Whether the user may have put the checkpoints there, or may want a new run to load them.
+    pub may_be_wanted: bool,
+    /// Whether there are such checkpoints, and `--keep` says so. `checkpoints` is then empty.
+    pub is_wanted: bool,
     /// The files of a set such as shards, of which a new run may write fewer.
     pub shards: Vec<String>,
     /// A sweep that may still write checkpoints.
@@ -67,6 +74,15 @@ impl Step {
             Decision::Stays(_) | Decision::Continues(_) => return None,
             Decision::RunsIfInputsDiffer { why, .. } | Decision::Runs { why } => why,
         };
+        let has_work = |run: &&Run| !run.is_completed || run.gets_work;
+        if self.is_single
+            && let Some(Run { sweep, .. }) = self.runs.iter().find(has_work)
+        {
+            return Some(format!(
+                "{sweep} has work left, but {why}. To continue it with what is stored, add --keep {name} or use bonfire sweep resume {sweep}. To start a new sweep, add --rerun {name}"
+            ));
+        }
+
         if let Some(writer) = &self.leftovers.writer {
             return Some(format!(
                 "{name} would run anew ({why}), but {writer} may still write checkpoints that it would load. Use bonfire sweep cancel {writer}, and then add --rerun {name}"
@@ -77,12 +93,17 @@ impl Step {
         if !decision.sweeps().is_empty() {
             files.extend(self.leftovers.shards.clone());
         }
-        (!files.is_empty() && !self.is_forced).then(|| {
-            format!(
-                "{name} would run anew ({why}) beside files of its earlier run, which it may load: {}. To move them aside and run it, add --rerun {name}",
-                list_names(&files)
-            )
-        })
+        if files.is_empty() || self.is_forced {
+            return None;
+        }
+        let mut text = format!(
+            "{name} would run anew ({why}) beside files of an earlier run, which it may load: {}. To move them aside and run it, add --rerun {name}",
+            list_names(&files)
+        );
+        if self.leftovers.may_be_wanted {
+            text += &format!(". To go on with them, add --keep {name}");
+        }
+        Some(text)
     }
 }
 
@@ -118,6 +139,16 @@ pub struct Run {
     pub has_inputs: bool,
     /// Pairs of a key and a sweep whose present results this sweep has taken, or waits for.
     pub predecessors: BTreeSet<(String, String)>,
+}
+
+impl Run {
+    fn goes_on(&self) -> Decision {
+        if self.is_completed && !self.gets_work {
+            Decision::Stays(self.sweep.clone())
+        } else {
+            Decision::Continues(self.sweep.clone())
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -212,14 +243,18 @@ impl Planner<'_> {
             return Decision::Runs { why };
         }
 
+        // No other step depends on a single sweep, so its user may also accept a known change.
+        if step.is_single
+            && step.is_kept
+            && let Some(run) = step.runs.first()
+        {
+            return run.goes_on();
+        }
+
         let equal = || step.runs.iter().filter(|run| run.difference.is_none());
         let is_current = |run: &&Run| step.predecessors.iter().all(|edge| self.has(run, edge));
         if let Some(run) = equal().filter(is_current).min_by_key(|run| run.gets_work) {
-            return if run.is_completed && !run.gets_work {
-                Decision::Stays(run.sweep.clone())
-            } else {
-                Decision::Continues(run.sweep.clone())
-            };
+            return run.goes_on();
         }
 
         let may_be_current = |run: &&Run| {

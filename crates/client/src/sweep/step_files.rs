@@ -6,6 +6,7 @@
 
 mod disk;
 mod moved;
+pub mod unrecorded;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +17,7 @@ use bonfire_domain::model::step_files::{
 };
 use bonfire_store::listing::is_code;
 
-pub use self::disk::{look, named_paths, unrecorded};
+pub use self::disk::{look, named_paths};
 pub use self::moved::follow_move;
 
 use self::usage::Usage;

@@ -1,5 +1,6 @@
-//! The files that a step of a pipeline finds and leaves outside its private folder: in its user's
-//! folder, or on a shared disk. Workers list those files when an attempt starts and when it ends.
+//! The files that a step or a single spec finds and leaves outside its private folder: in its
+//! user's folder, or on a shared disk. Workers list those files when an attempt starts and when it
+//! ends.
 //!
 //! A *root* is a file or folder that the step's command names, or an entry of `files` in place. In
 //! place without `files`, the user's folder is a root too, with only its code and its settings.

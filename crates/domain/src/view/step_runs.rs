@@ -1,4 +1,4 @@
-//! The earlier sweeps of the steps in a file, with the facts from which `--resume` makes its plan.
+//! The earlier sweeps of the specs in a file, with the facts from which `--resume` makes its plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::SweepStatus;
 use crate::cluster::{Cluster, Sweep, SweepState, TrialState};
 use crate::id::{Digest, WallMs};
+use crate::model::secrets::secrets_in;
 use crate::model::step_files::FileRecord;
 use crate::model::step_settings::Submitted;
 
@@ -19,9 +20,16 @@ const MOVED_RUNS_MAX: usize = 3;
 /// The body of `POST /v1/steps/runs`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StepRunsQuery {
-    /// See [`Step::file`](crate::spec::Step::file).
+    /// See [`Step::file`](crate::spec::Step::file). `None` asks for single sweeps.
     pub file: Option<Digest>,
     pub steps: BTreeSet<String>,
+    /// A sweep that the response must have, however old it is.
+    #[serde(default)]
+    pub sweep: Option<String>,
+    /// The variables that a program in place would get now, with the digests of their values.
+    /// Secrets are left out, since a replaced one changes no result.
+    #[serde(default)]
+    pub shell: BTreeMap<String, Digest>,
 }
 
 /// The response: sweeps by the name of their step, newest first. A step that is no longer in the
@@ -47,6 +55,8 @@ pub struct StepRun {
     /// When its first attempt started.
     pub started: Option<WallMs>,
     pub ended: Option<WallMs>,
+    /// When its last attempt ended. `None` while an attempt runs.
+    pub idle_since: Option<WallMs>,
     /// The time that counts towards `search.limit.time`.
     pub used_ms: u64,
     /// Whether a trial has completed or has a checkpoint.
@@ -64,6 +74,8 @@ pub struct StepRun {
     pub has_results_of_old_program: bool,
     /// The folder of a step in place.
     pub folder: Option<String>,
+    /// The variables whose values in the query are not those of the shell that submitted it.
+    pub changed_variables: BTreeSet<String>,
     /// Pairs of a key, such as `after` or `inputs.rows`, and a sweep whose present results this
     /// sweep has taken for that key, or waits for.
     pub predecessors: BTreeSet<(String, String)>,
@@ -75,17 +87,28 @@ pub struct StepRun {
 /// from that path, the sweeps from other paths count, because the file may have moved. Otherwise
 /// a few newer sweeps in place are added, because their folder may have moved back to that path.
 pub fn step_runs(cluster: &Cluster, owner: Option<&str>, query: &StepRunsQuery) -> StepRuns {
-    let is_of_file = |sweep: &Sweep| sweep.spec.step.file == query.file;
+    let is_of_file = |sweep: &Sweep| query.file.is_some() && sweep.spec.step.file == query.file;
+    let is_named = |sweep: &Sweep| query.sweep.as_ref() == Some(&sweep.name);
+    let describe = |sweep: &Sweep, last_start| {
+        let mut run = step_run(cluster, sweep, is_of_file(sweep), last_start);
+        if sweep.owner() == owner {
+            run.changed_variables = changed_variables(sweep, &query.shell);
+        }
+        run
+    };
+
     let mut by_step = BTreeMap::<&str, Vec<&Sweep>>::new();
     for sweep in cluster.sweeps().rev() {
         let step = &sweep.spec.step;
-        let is_step = step.file.is_some() && step.inputs_of.is_none() && sweep.owner() == owner;
+        let is_comparable = step.file.is_some() == query.file.is_some()
+            && step.inputs_of.is_none()
+            && sweep.owner() == owner;
         let is_wanted = if query.steps.contains(&sweep.spec.name) {
             sweep.next > 0 || sweep.may_still_run()
         } else {
             is_of_file(sweep) && sweep.may_still_run()
         };
-        if is_step && is_wanted {
+        if (is_comparable && is_wanted) || is_named(sweep) {
             by_step.entry(&sweep.spec.name).or_default().push(sweep);
         }
     }
@@ -97,7 +120,7 @@ pub fn step_runs(cluster: &Cluster, owner: Option<&str>, query: &StepRunsQuery) 
                 .iter()
                 .filter(|sweep| sweep.spec.runs_in_place() && sweep.state == SweepState::Completed)
                 .take(MOVED_RUNS_MAX)
-                .map(|sweep| step_run(cluster, sweep, false, None))
+                .map(|sweep| describe(sweep, None))
                 .collect();
             // A newer sweep in the same folder has overwritten an older one.
             for index in 1..elsewhere.len() {
@@ -117,14 +140,28 @@ pub fn step_runs(cluster: &Cluster, owner: Option<&str>, query: &StepRunsQuery) 
         let own = sweeps
             .into_iter()
             .enumerate()
-            .filter(|(index, sweep)| *index < RUNS_MAX || sweep.may_still_run())
-            .map(|(_, sweep)| step_run(cluster, sweep, is_of_file(sweep), last_start));
+            .filter(|(index, sweep)| *index < RUNS_MAX || sweep.may_still_run() || is_named(sweep))
+            .map(|(_, sweep)| describe(sweep, last_start));
         elsewhere.into_iter().chain(own).collect()
     };
     by_step
         .into_iter()
         .map(|(name, sweeps)| (name.to_owned(), runs(sweeps)))
         .collect()
+}
+
+fn changed_variables(sweep: &Sweep, now: &BTreeMap<String, Digest>) -> BTreeSet<String> {
+    let program = sweep.spec.program.as_ref();
+    let Some(here) = program.and_then(|program| program.here.as_ref()) else {
+        return BTreeSet::new();
+    };
+    let has_changed = |name: &&String| {
+        let old = here.shell.get(*name);
+        let old = old.filter(|value| secrets_in(name, value).is_empty());
+        old.map(|value| Digest::of(value.as_bytes())).as_ref() != now.get(*name)
+    };
+    let names = here.shell.keys().chain(now.keys());
+    names.filter(has_changed).cloned().collect()
 }
 
 /// - `last_start`: when any sweep of the step has last started an attempt in place.
@@ -146,7 +183,10 @@ fn step_run(
     } else {
         unfinished().map(|trial| trial.parameters.clone()).collect()
     };
-    let attempts = trials.iter().flat_map(|trial| &trial.history);
+    let attempts = || trials.iter().flat_map(|trial| &trial.history);
+    let ends: Option<Vec<WallMs>> = attempts()
+        .map(|attempt| Some(attempt.ended.as_ref()?.0))
+        .collect();
     let winner = sweep
         .best_trial()
         .and_then(|(_, number)| sweep.trial(number));
@@ -168,8 +208,9 @@ fn step_run(
             .candidates_of(sweep.id)
             .map(|one| one.name.clone())
             .collect(),
-        started: attempts.map(|attempt| attempt.started).min(),
+        started: attempts().map(|attempt| attempt.started).min(),
         ended: sweep.ended,
+        idle_since: ends.into_iter().flatten().max(),
         used_ms: sweep.running_ms(sweep.ended.unwrap_or(WallMs(0))),
         has_progress: sweep.count(TrialState::Completed) > 0
             || trials.iter().any(|trial| !trial.checkpoints.is_empty()),
@@ -187,6 +228,7 @@ fn step_run(
             trial.state == TrialState::Completed && sweep.has_replaced_program_of(trial)
         }),
         folder: here.map(|here| here.folder.clone()),
+        changed_variables: BTreeSet::new(),
         predecessors: cluster.current_predecessors(sweep),
         submitted: sweep.submitted_settings().clone(),
         files: sweep.file_record().cloned(),

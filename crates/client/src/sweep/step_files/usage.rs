@@ -34,23 +34,24 @@ pub fn of_files(
     named: &BTreeSet<String>,
     read: impl Fn(&str) -> String,
 ) -> BTreeMap<String, Usage> {
-    let (mut open, mut others): (Vec<&String>, Vec<&String>) =
-        files.iter().partition(|file| named.contains(*file));
+    let used = used_files(files, named, &read);
     // A command such as `make` or `cargo run` may run anything.
-    let mut may_load_anything = !open.iter().any(|file| is_code(file));
-    let mut computed = BTreeSet::new();
-    let mut usages = BTreeMap::new();
+    let may_load_anything = !files
+        .iter()
+        .any(|file| named.contains(file) && is_code(file))
+        || used
+            .values()
+            .any(|text| LOADERS.iter().any(|word| text.contains(word)));
+    let computed: BTreeSet<&str> = used
+        .values()
+        .flat_map(|text| computed_extensions(text))
+        .collect();
 
-    while let Some(file) = open.pop() {
-        let text = read(file);
-        let mentions = Mentions::of(&text);
-        open.extend(others.extract_if(.., |other| mentions.names(other)));
-        may_load_anything |= LOADERS.iter().any(|word| text.contains(word));
-        computed.extend(computed_extensions(&text).map(str::to_owned));
-        usages.insert(file.clone(), Usage::Used);
-    }
-
-    for file in others {
+    let mut usages: BTreeMap<_, _> = used
+        .keys()
+        .map(|file| (file.clone(), Usage::Used))
+        .collect();
+    for file in files.iter().filter(|file| !used.contains_key(*file)) {
         let extension = file.rsplit('.').next().unwrap_or_default();
         let is_possible =
             computed.contains(extension) || (may_load_anything && extension != "ipynb");
@@ -64,6 +65,54 @@ pub fn of_files(
     usages
 }
 
+/// The texts of the files that are [`Usage::Used`], by path. The arguments are as for [`of_files`].
+pub fn used_files(
+    files: &[String],
+    named: &BTreeSet<String>,
+    read: impl Fn(&str) -> String,
+) -> BTreeMap<String, String> {
+    let (mut open, mut others): (Vec<&String>, Vec<&String>) =
+        files.iter().partition(|file| named.contains(*file));
+    let mut used = BTreeMap::new();
+    while let Some(file) = open.pop() {
+        let text = read(file);
+        let mentions = Mentions::of(&text);
+        open.extend(others.extract_if(.., |other| mentions.names(other)));
+        used.insert(file.clone(), text);
+    }
+    used
+}
+
+/// The words of a text that may be the names of imported modules.
+pub fn imports(text: &str) -> BTreeSet<&str> {
+    Mentions::of(text).modules
+}
+
+/// Whether a text may read a variable of its environment, as in `environ["LR"]` or `$LR`.
+pub fn reads_variable(text: &str, name: &str) -> bool {
+    text.match_indices(name).any(|(at, _)| {
+        let before = &text[..at];
+        let after = &text[at + name.len()..];
+        let is_quoted = before.ends_with(['"', '\'']) && after.starts_with(['"', '\'']);
+        let is_expanded = ["$", "${", "env:"]
+            .iter()
+            .any(|mark| before.ends_with(mark));
+        is_quoted || (is_expanded && !after.starts_with(is_in_name))
+    })
+}
+
+/// Whether a text has a pattern such as `"*.csv"` that matches a name at the top of the project.
+pub fn has_pattern_for(text: &str, name: &str) -> bool {
+    let mut words = text.split(|c: char| c.is_whitespace() || "\"'=(".contains(c));
+    words.any(|word| {
+        word.contains("*.") && bonfire_domain::glob::matches(word.trim_start_matches("./"), name)
+    })
+}
+
+fn is_in_name(c: char) -> bool {
+    c.is_alphanumeric() || c == '_'
+}
+
 /// What a text says of other files.
 struct Mentions<'a> {
     /// Words such as `model.py`.
@@ -74,11 +123,10 @@ struct Mentions<'a> {
 
 impl<'a> Mentions<'a> {
     fn of(text: &'a str) -> Mentions<'a> {
-        let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
         let mut modules = BTreeSet::new();
         let mut is_in_brackets = false;
         for line in text.lines() {
-            let words = || line.split(move |c| !is_in_name(c));
+            let words = || line.split(|c| !is_in_name(c));
             if is_in_brackets || words().any(|word| word == "import") || line.contains(" -m ") {
                 modules.extend(words());
                 is_in_brackets = (is_in_brackets || line.contains('(')) && !line.contains(')');
@@ -106,7 +154,6 @@ impl<'a> Mentions<'a> {
 
 /// The extensions in texts such as `f"{name}.yaml"`, `name + ".json"`, `*.sql` and `$step.sh`.
 fn computed_extensions(text: &str) -> impl Iterator<Item = &str> {
-    let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
     text.match_indices('.').filter_map(move |(at, _)| {
         let before = &text[..at];
         let is_computed = before.ends_with(['}', '*', '"', '\''])
@@ -157,6 +204,22 @@ mod tests {
         assert_eq!(usages("open('conf/a.yaml')"), "a.yaml train.py");
         let modules = "model.py net/__init__.py net/layers.py train.py";
         assert_eq!(usages("import os, model"), modules);
+    }
+
+    #[test]
+    fn a_variable_is_read_by_its_whole_name() {
+        for text in [
+            "environ['LR']",
+            "getenv(\"LR\", 1)",
+            "--lr=$LR",
+            "${LR:-1}",
+            "${oc.env:LR}",
+        ] {
+            assert!(reads_variable(text, "LR"), "{text}");
+        }
+        for text in ["LR = 1", "$LR_MAX", "environ['MAX_LR']"] {
+            assert!(!reads_variable(text, "LR"), "{text}");
+        }
     }
 
     #[test]

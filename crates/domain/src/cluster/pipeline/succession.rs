@@ -176,9 +176,13 @@ impl Cluster {
             return;
         };
 
-        // An earlier client has submitted the step, and an earlier worker may have begun it.
-        if sweep.submitted_settings().is_empty() {
-            return;
+        // A worker of an earlier release may have begun the sweep without a report.
+        if sweep.fingerprint.files.is_none() && sweep.submitted_settings().is_empty() {
+            let trials = sweep.trials();
+            let mut attempts = trials.iter().flat_map(|trial| &trial.history);
+            if attempts.any(|attempt| attempt.ended.is_some()) {
+                return;
+            }
         }
         let starts_over = is_from_nothing && sweep.spec.search.is_none();
         let record = sweep.fingerprint.files.get_or_insert_default();

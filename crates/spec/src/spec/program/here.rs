@@ -47,6 +47,11 @@ impl Here {
 }
 
 impl Spec {
+    /// The parameters of all tasks of a grid that may name its folders by them.
+    pub fn grid_tasks(&self) -> Option<Vec<bonfire_search::Assignment>> {
+        tasks::of_grid(self)
+    }
+
     /// Whether the trials run in their user's own folder.
     pub fn runs_in_place(&self) -> bool {
         self.program.iter().any(|program| program.here.is_some())
@@ -196,7 +201,7 @@ pub(in super::super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
         && let Some((path, why)) =
             program.why_only_one_trial(search.scheduler.population().is_some())
     {
-        match tasks::of_grid(spec) {
+        match spec.grid_tasks() {
             Some(all) => tasks::check_folders(root, program, &all, sink),
             None => sink.push(root.position_of(path), path, why),
         }
