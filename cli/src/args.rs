@@ -37,7 +37,7 @@ pub use help::{asks_for_json_lines, parse};
 pub use import::{ImportCommand, ImportMlflow};
 pub use init::{Example, Init};
 pub use model::{
-    Deploy, Evaluate, Explain, ModelCommand, MonitorModel, Package, Predict, Register,
+    Deploy, Evaluate, Explain, Generate, ModelCommand, MonitorModel, Package, Predict, Register,
     RolloutCommand, Serve,
 };
 pub use serve::{Coordinator, CoordinatorCommand, Slots, Up, Worker, WorkerCommand};
@@ -229,6 +229,11 @@ pub enum Command {
         after_help = "Examples:\n  bonfire predict best new.csv predictions.csv\n  bonfire predict digits@production new.parquet predictions.parquet"
     )]
     Predict(Predict),
+    /// Print the answer of a language model to a prompt
+    #[command(
+        after_help = "Examples:\n  bonfire generate best 'What is a bonfire?'\n  bonfire generate best 'Tell a story' --temperature 0.8 --seed 3"
+    )]
+    Generate(Generate),
     /// Evaluate a model on a file with labelled rows
     #[command(after_help = "Example:\n  bonfire evaluate best test.csv --html report.html")]
     Evaluate(Evaluate),

@@ -17,7 +17,7 @@ pub(super) const MAIN: &Groups = &[
     ),
     (
         "Use a trained model",
-        "checkpoint predict evaluate explain model",
+        "checkpoint predict generate evaluate explain model",
     ),
     ("Serve a model", "serve deployment deploy rollout package"),
     ("Other commands", "import completions"),

@@ -15,9 +15,10 @@ pub struct Predict {
     pub file: PathBuf,
     /// File for the predictions: .csv, .jsonl or .parquet [default: print them]
     pub to: Option<PathBuf>,
-    /// Language models: number of bytes to generate for each text
-    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
-    pub bytes: u32,
+    /// Language models: the most tokens or bytes to generate for each row [default: 1024 tokens, or
+    /// 64 bytes]
+    #[arg(long, visible_alias = "bytes", value_name = "N", value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    pub tokens: Option<u32>,
     /// Copy columns of the input to the output, such as an ID; separated by commas, or repeated
     #[arg(long, value_name = "COLUMN", value_delimiter = ',')]
     pub keep: Vec<String>,
@@ -38,6 +39,37 @@ fn parse_threshold(text: &str) -> Result<Threshold, String> {
         }
         _ => Err("write a probability from 0 to 1, such as 0.2, or best-f1".to_owned()),
     }
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Generate {
+    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest
+    /// sweep), a registered model (NAME, NAME@ALIAS or NAME@VERSION), or an exported file
+    pub model: String,
+    /// A question, a list of messages as JSON, or the start of a text if the model has learnt plain
+    /// texts
+    pub prompt: String,
+    /// 0 takes the most probable token each time; 1 draws tokens by their probabilities
+    #[arg(long, value_name = "T", default_value_t = 0.0, value_parser = |text: &str| number_up_to(text, 100.0))]
+    pub temperature: f64,
+    /// With a temperature: draw only from the most probable tokens that together have this
+    /// probability
+    #[arg(long, value_name = "P", default_value_t = 1.0, value_parser = |text: &str| number_up_to(text, 1.0))]
+    pub top_p: f64,
+    /// With a temperature: the same seed gives the same answer
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub seed: u64,
+    /// The most tokens of the answer [default: 1024, or 64 for a model of bytes]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    pub tokens: Option<u32>,
+}
+
+fn number_up_to(text: &str, max: f64) -> Result<f64, String> {
+    let number = text
+        .parse()
+        .ok()
+        .filter(|number| (0.0..=max).contains(number));
+    number.ok_or_else(|| format!("expected a number from 0 to {max}"))
 }
 
 #[derive(Clone, Debug, Args)]

@@ -9,9 +9,9 @@ use super::{
 
 #[rustfmt::skip]
 pub(super) fn only_reads(command: &Command) -> bool {
-    use Command::{Evaluate, Explain, Open, Package, Predict, Queue, Serve, Validate};
+    use Command::{Evaluate, Explain, Generate, Open, Package, Predict, Queue, Serve, Validate};
     match command {
-        Predict(_) | Evaluate(_) | Explain(_) | Serve(_) | Package(_) | Open(_) | Validate(_) | Queue(_) | Command::Top => true,
+        Predict(_) | Generate(_) | Evaluate(_) | Explain(_) | Serve(_) | Package(_) | Open(_) | Validate(_) | Queue(_) | Command::Top => true,
         Command::Gc(gc) => gc.dry_run,
         Command::Sweep(verb) => matches!(verb,
             Sweep::Preview(_) | Sweep::List(_) | Sweep::Show(_) | Sweep::Watch(_) | Sweep::Top(_) | Sweep::Suggest(_)

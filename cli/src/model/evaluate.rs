@@ -68,6 +68,11 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
     }
 
     let (mut trained, link) = super::find(global, &args.model).await?;
+    if let Ok(spec) = trained.spec()
+        && let Some(decoder) = spec.model.decoder()
+    {
+        return super::evaluate_answers::evaluate(&trained, &spec, decoder, link, args).await;
+    }
     let mut columns = trained.labelled_columns()?;
     trained
         .set_threshold(link.as_deref(), args.threshold)

@@ -7,14 +7,17 @@ use std::path::{Path, PathBuf};
 use bonfire_client::{Client, Error, ErrorKind, cannot_write, documents};
 use bonfire_data::ModelColumns;
 use bonfire_domain::Digest;
+use bonfire_domain::dataset::OutputShape;
 use bonfire_domain::description::{ModelDescription, ModelFormat};
 use bonfire_domain::model::checkpoint::CheckpointPart;
 use bonfire_domain::model::outputs::is_within;
 use bonfire_domain::view::{CheckpointDocument, SEVERAL_MODELS, TrialDocument};
 use bonfire_engine::export::{onnx, pytorch};
 use bonfire_runtime::protocol::spool::RIVAL;
+use bonfire_serving::model::hugging_face::{self, Library};
 use bonfire_serving::model::origin::{fold_note, value_note};
 use bonfire_serving::model::portable::{self, PortableCheckpoint};
+use bonfire_serving::model::trained::fetch;
 use bonfire_serving::model::versions::find_registered;
 use bonfire_serving::model::{TrainedModel, checkpoint_data, weights};
 use bonfire_store::AtomicFile;
@@ -38,14 +41,14 @@ enum Weights<'a> {
 pub struct Exported {
     /// The checkpoint or the registered version.
     name: String,
-    /// The files of a program have no description.
+    /// The files of a program have none, and neither has a folder for another library.
     description: Option<PathBuf>,
     /// The file from which another fleet can continue.
     portable: Option<PathBuf>,
 }
 
 impl Exported {
-    fn of_program(name: String) -> Exported {
+    fn without_description(name: String) -> Exported {
         Exported {
             name,
             description: None,
@@ -61,7 +64,15 @@ impl Exported {
 /// file cannot be written.
 pub async fn export(global: &Global, args: &ExportWeights) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
+    let library = match args.format {
+        WeightsFormat::Transformers => Some(Library::Transformers),
+        WeightsFormat::Peft => Some(Library::Peft),
+        _ => None,
+    };
     let work = async {
+        if let Some(library) = library {
+            return export_folder(&link, args, library).await;
+        }
         match registered(&link, args).await? {
             Some(trained) => export_registered(&link, args, trained).await,
             None => export_checkpoint(&link, args).await,
@@ -77,7 +88,7 @@ pub async fn export(global: &Global, args: &ExportWeights) -> Outcome {
         // Dropping the work deletes its temporary files, which may be large.
         () = signals.next() => return Err(Error::failed("stopped")),
     };
-    if description.is_none() && args.format != WeightsFormat::Bonfire {
+    if description.is_none() && library.is_none() && args.format != WeightsFormat::Bonfire {
         let note = "--format has no effect on the files of a program, which are written as it has saved them";
         notices(&[note.to_owned()]);
     }
@@ -96,6 +107,29 @@ pub async fn export(global: &Global, args: &ExportWeights) -> Outcome {
         });
         format!("{name} is written to {file}{description}{portable}")
     })
+}
+
+async fn export_folder(
+    link: &Client,
+    args: &ExportWeights,
+    library: Library,
+) -> Result<Exported, Error> {
+    if args.all {
+        return Err(Error::invalid("--all is for bonfire's own format").hint("leave out --format"));
+    }
+    let trained = match registered(link, args).await? {
+        Some(trained) => trained,
+        None => fetch(link, &args.of.checkpoint, takes_best(args), true).await?,
+    };
+    hugging_face::export(&trained, library, &args.file)?;
+    Ok(Exported::without_description(
+        trained.description.checkpoint,
+    ))
+}
+
+/// A training continues from its latest checkpoint.
+fn takes_best(args: &ExportWeights) -> bool {
+    args.of.best || (args.of.checkpoint == "best" && !args.all)
 }
 
 /// The registered model that is meant, if one is. With `--best`, a sweep of the same name comes
@@ -128,7 +162,7 @@ async fn export_registered(
             notices(&[note.to_owned()]);
         }
         checkpoint_data::unpack(&trained.weights, &args.file)?;
-        return Ok(Exported::of_program(name));
+        return Ok(Exported::without_description(name));
     }
     if args.all {
         let text =
@@ -159,8 +193,7 @@ async fn export_registered(
 /// # Errors
 /// As [`export`].
 pub async fn export_checkpoint(link: &Client, args: &ExportWeights) -> Result<Exported, Error> {
-    // A training continues from its latest checkpoint.
-    let is_best = args.of.best || (args.of.checkpoint == "best" && !args.all);
+    let is_best = takes_best(args);
     let document = documents::checkpoint(&link.fleet, &args.of.checkpoint, is_best).await?;
     let manifest = checkpoint_data::manifest(link, &document).await?;
     let trial = documents::trial(&link.fleet, &document.trial).await?;
@@ -180,7 +213,7 @@ pub async fn export_checkpoint(link: &Client, args: &ExportWeights) -> Result<Ex
         } else {
             checkpoint_data::export(link, trial, part, file).await?;
         }
-        return Ok(Exported::of_program(document.checkpoint));
+        return Ok(Exported::without_description(document.checkpoint));
     }
 
     let description = weights::describe(link, &document, &manifest, &trial).await?;
@@ -287,6 +320,12 @@ async fn write_model(
         (WeightsFormat::Pytorch, Some("trees")) => {
             return Err(Error::invalid("PyTorch has no trees").hint("use --format onnx"));
         }
+        (WeightsFormat::Pytorch | WeightsFormat::Onnx, _)
+            if matches!(description.output, Some(OutputShape::NextToken { .. })) =>
+        {
+            let failure = Error::invalid("a pretrained language model does not have this format");
+            return Err(failure.hint("use --format transformers"));
+        }
         // The same file serves bonfire and PyTorch.
         (WeightsFormat::Pytorch, Some("pretrained")) => WeightsFormat::Bonfire,
         (format, _) => format,
@@ -309,6 +348,9 @@ async fn write_model(
                 .map_err(|e| Error::failed(format!("the weights are damaged: {e}")))?;
             write(&weights)?;
             description.format = Some(ModelFormat::Pytorch);
+        }
+        (WeightsFormat::Transformers | WeightsFormat::Peft, _) => {
+            return Err(Error::invalid("this format needs a folder"));
         }
         (WeightsFormat::Onnx, weights) => {
             let weights = weights.read(link).await?;

@@ -1,14 +1,14 @@
 //! `predict`: predicts the rows of a file.
 
 use bonfire_client::{Error, text};
-use bonfire_data::{Cell, EncodedRows, Table, TableWriter};
+use bonfire_data::{Cell, Table, TableWriter};
 use bonfire_domain::dataset::OutputShape;
 use bonfire_domain::spec::value_json;
-use bonfire_engine::BatchInput;
-use bonfire_serving::model::{ClassRule, cannot_predict};
+use bonfire_serving::model::ClassRule;
 use serde_json::{Map, Value, json};
 
 use super::check_output;
+use super::predicted_rows::PredictedRows;
 use crate::args::{Global, Predict};
 use crate::output::errors::Outcome;
 use crate::output::formulas::Formulas;
@@ -29,20 +29,28 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
         .await?;
     drop(link); // other commands can use the data directory meanwhile
     let mut columns = trained.columns()?;
-    let rule = ClassRule::of(&trained, &columns.output);
     let keep = kept_columns(&args.keep, &columns.output)?;
-    let mut predictor = trained.predictor(&columns)?;
     let (from, _folder) = super::with_features(global, &trained, &args.file, &mut columns).await?;
 
     // Both files are checked before anything is computed.
-    let mut rows = EncodedRows::open_keeping(&from, columns.clone(), false, &keep)?;
+    let limit = args.tokens.map(|tokens| tokens as usize);
+    let mut rows = PredictedRows::open(&trained, columns, &from, keep, limit)?;
     let mut writer = args.to.as_deref().map(TableWriter::create).transpose()?;
     let mut printed = Vec::new();
     let mut formulas = Formulas::of_file(args.to.as_deref(), args.escape_formulas);
     let mut transfer = Transfer::new("predicting", "bytes");
     let mut count = 0;
-    while let Some(batch) = rows.next_block()? {
-        let mut all = rows.take_kept();
+    let check = |count: u64| {
+        if args.to.is_some() || count <= PRINTED_MAX {
+            return Ok(());
+        }
+        let text = format!(
+            "{} has more than {PRINTED_MAX} rows, too many to print",
+            args.file.display()
+        );
+        Err(Error::invalid(text).hint("name a file for the predictions, such as predictions.csv"))
+    };
+    while let Some((mut all, table)) = rows.next(|rows| check(count + rows))? {
         if let (0, Some(writer)) = (count, &mut writer) {
             // The first block decides the types in a Parquet file.
             let is_number = |cell: &Cell| matches!(cell, Cell::Int(_) | Cell::Real(_));
@@ -52,34 +60,7 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
             writer.set_text_columns(texts.map(|(name, _)| name.clone()));
         }
 
-        count += batch.rows as u64;
-        if writer.is_none() && count > PRINTED_MAX {
-            let text = format!(
-                "{} has more than {PRINTED_MAX} rows, too many to print",
-                args.file.display()
-            );
-            return Err(Error::invalid(text)
-                .hint("name a file for the predictions, such as predictions.csv"));
-        }
-
-        let table = match (&columns.output, &batch.input) {
-            (OutputShape::NextByte, BatchInput::Tokens(prompts)) => {
-                let texts = predictor
-                    .next_bytes(prompts, args.bytes as usize)
-                    .map_err(cannot_predict)?;
-                // The last character may be incomplete.
-                let text = |text: Vec<u8>| Cell::Text(String::from_utf8_lossy(&text).into_owned());
-                vec![(
-                    "prediction".to_owned(),
-                    texts.into_iter().map(text).collect(),
-                )]
-            }
-            (output, _) => table(
-                output,
-                rule,
-                &predictor.predict(batch).map_err(cannot_predict)?,
-            ),
-        };
+        count += table.first().map_or(0, |(_, cells)| cells.len() as u64);
         all.extend(table);
 
         formulas.check(&mut all);
@@ -95,8 +76,7 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
     writer.map(TableWriter::finish).transpose()?;
     drop(transfer);
     formulas.warn_unless_escaped();
-    let notes = rows.notes();
-    notices(&rows.assumptions());
+    let notes = rows.finish();
     notices(&notes);
     notices(trained.threshold_note().as_slice());
     let file = args.to.as_ref().map(|to| to.display().to_string());

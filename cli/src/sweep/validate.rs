@@ -1,15 +1,15 @@
 //! Checks the spec of a sweep against its data, without running it, and prints what its admission
 //! has noticed.
 
-use bonfire_client::Error;
 use bonfire_client::dataset::files::total_bytes;
 use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID, rows_of};
 use bonfire_client::sweep::submit::{self, Submission, admit_file};
 use bonfire_client::sweep::{cut, data_files, findings};
+use bonfire_client::{Error, text};
 use bonfire_domain::admission::{KnownData, Notices, Table, Workers, describe_memory};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::validate::Rows;
-use bonfire_sources::pretrained;
+use bonfire_sources::pretrained::{self, ExampleSummary};
 
 use super::warm_start::{self, Source};
 use crate::args::Global;
@@ -54,6 +54,9 @@ pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<Datas
             )
             .await?;
             notices(&file.notices(&summary));
+            if let Some(examples) = found.check_examples(&summary)? {
+                note(&describe_examples(&examples));
+            }
             notices(&cut::of_sample(
                 &file.spec,
                 |blob| found.tokenizer(blob),
@@ -97,6 +100,28 @@ pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<Datas
         source.check_columns(file, &summary.columns)?;
     }
     Ok(Some(summary))
+}
+
+fn describe_examples(summary: &ExampleSummary) -> String {
+    let piece = |(piece, is_trained): &(String, bool)| {
+        let lines: Vec<String> = piece
+            .split('\n')
+            .map(|line| text::visible(&text::cut(line, 400)))
+            .collect();
+        let piece = lines.join("\n");
+        if *is_trained {
+            format!("«{piece}»")
+        } else {
+            piece
+        }
+    };
+    format!(
+        "{} with {} tokens, of which the model learns {}. In the first one, it learns what is between « and »:\n\n{}\n",
+        text::count(summary.examples, "example"),
+        summary.tokens,
+        summary.trained_tokens,
+        summary.first.iter().map(piece).collect::<String>()
+    )
 }
 
 /// The model of `model.from`, if the spec has one that can be read now.

@@ -6,6 +6,7 @@
 //! f32. Encoded images are stored as they are.
 
 mod altered;
+mod chats;
 mod encoded;
 mod image;
 mod infer;

@@ -26,6 +26,7 @@ pub mod files;
 mod import;
 mod input_format;
 mod ipc;
+mod language;
 mod loader;
 mod notice;
 mod nulls;
@@ -56,17 +57,18 @@ pub use digest::source_digest;
 pub use error::{CellError, DataError, SkippedRow};
 pub use import::{Peek, Progress, import, peek, peek_with_progress, source_bytes, survey};
 pub use ipc::{arrow_to_parquet, is_arrow};
+pub use language::{Content, Example, TextFiles, TextFormat};
 pub use loader::{BatchRequest, Loader};
 pub use notice::Notice;
 pub use options::ImportOptions;
 pub use order::{Order, shard_positions};
 pub use picture::is_encoded_image;
 pub use prepare::{
-    ColumnNetwork, Division, EncodedRows, FeatureJob, Fingerprints, ModelColumns, PendingPart,
-    PrepareStep, RequestEncoder, feature_piece_keys, fingerprints, prepare, prepare_feature_piece,
-    prepare_features, prepare_from_features,
+    ColumnNetwork, Division, EncodedRows, ExampleReader, FeatureJob, Fingerprints, ModelColumns,
+    PendingPart, PrepareStep, RequestEncoder, TextRows, feature_piece_keys, fingerprints, prepare,
+    prepare_feature_piece, prepare_features, prepare_from_features,
 };
-pub use prepared::Prepared;
+pub use prepared::{Prepared, map_blob};
 pub use remote::{BlobReader, CHUNKS_EXTENSION, PieceLimits, RemotePart};
 pub use sample::{RowSample, SampleLabels, TextCounts};
 pub use source::{COMPRESSED, EXTENSIONS, FILES_MAX, ImageSets, image_sets};

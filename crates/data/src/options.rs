@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bonfire_spec::dataset::DatasetManifest;
 use bonfire_spec::glob;
+use bonfire_spec::spec::language_model::{COMPLETION, PROMPT};
 use bonfire_spec::spec::{self, ColumnKind, DataSpec, ModelSpec, Spec};
 
 use crate::nulls::NullValues;
@@ -115,6 +116,12 @@ impl ImportOptions {
         let mut options = ImportOptions::of(data);
         options.is_for_program = spec.program.is_some();
         options.refuses_impossible_dates |= spec.gets_dates_version_2();
+        // An answer such as 007 or NA is a text.
+        if spec.tunes_language_model() {
+            options
+                .texts
+                .extend([PROMPT, COMPLETION].map(str::to_owned));
+        }
         let may_read_images =
             matches!(spec.model, ModelSpec::Cnn { .. } | ModelSpec::Pretrained(_));
         options.needs_images |= may_read_images && data.image.is_none() && data.text.is_none();

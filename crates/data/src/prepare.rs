@@ -10,6 +10,7 @@ mod dates;
 mod division;
 mod embedded;
 mod encode;
+mod examples;
 mod features;
 mod file;
 mod fingerprints;
@@ -29,6 +30,7 @@ mod split;
 mod strata;
 #[cfg(test)]
 mod tests;
+mod text_rows;
 mod texts;
 mod unseen;
 mod value_map;
@@ -41,9 +43,11 @@ pub use features::{FeatureJob, feature_piece_keys, prepare_feature_piece, prepar
 pub use file::EncodedRows;
 pub use fingerprints::{Fingerprints, fingerprints};
 pub use request::RequestEncoder;
+pub use text_rows::{ExampleReader, TextRows};
 pub use unseen::ModelColumns;
 
 use bonfire_spec::dataset::{DatasetManifest, Preparation, PreparedManifest};
+use bonfire_spec::network::Architecture;
 use bonfire_spec::spec::Task;
 
 use crate::blob::{Output, OutputDir};
@@ -57,10 +61,10 @@ use crate::prepared::Prepared;
 /// - `valid`: the validation dataset that `preparation.valid` names, if there is one.
 /// - `blob`: called each time a file is opened. Only one file is open at a time.
 ///
-/// Classification is split by class, regression at random, and text for a language model in file
-/// order. With `split.by`, rows with the same group or time stay together. Statistics and encodings
-/// come from the training rows only, computed in f64, in row order.
-/// The columns are shared among the threads of the current pool.
+/// Classification is split by class, regression at random, and text for a language model of bytes
+/// in file order. With `split.by`, rows with the same group or time stay together. Statistics and
+/// encodings come from the training rows only, computed in f64, in row order. The columns are
+/// shared among the threads of the current pool.
 ///
 /// # Errors
 /// [`DataError::Request`] if the request does not fit the data (label, columns, classes, split),
@@ -129,7 +133,13 @@ pub fn prepare_from_features(
         first_image: None,
     };
 
-    let manifest = if preparation.task == Task::LanguageModel {
+    let architecture = preparation
+        .network
+        .as_ref()
+        .map(|network| &network.architecture);
+    let manifest = if let Some(Architecture::Decoder(decoder)) = architecture {
+        examples::prepare(&job, decoder, valid, &mut out, progress)?
+    } else if preparation.task == Task::LanguageModel {
         windows::prepare(&job, valid, &mut out, progress)?
     } else {
         rows::prepare(&job, valid, &mut out, progress)?

@@ -4,7 +4,9 @@ use std::fs::File;
 use std::ops::Range;
 
 use bonfire_spec::batch::{Batch, Input, Target, mark};
-use bonfire_spec::dataset::{InputShape, OutputShape, PreparedManifest, PreparedPart};
+use bonfire_spec::dataset::{
+    HAS_TARGET, InputShape, NO_TOKEN, OutputShape, PreparedManifest, PreparedPart,
+};
 use memmap2::Mmap;
 
 use crate::block_reader::{BlobPath, check_size};
@@ -179,6 +181,26 @@ impl RowLayout {
             bytes.split_at(bytes.len() - usize::from(self.has_weights) * WEIGHT_BYTES);
         batch.weights.extend(floats(weight));
         match (&mut batch.input, &mut batch.target) {
+            (Input::Tokens(tokens), Target::Tokens(next))
+                if matches!(self.input, InputFormat::Tokens) =>
+            {
+                let example: Vec<i32> = bytes
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .copied()
+                    .map(i32::from_le_bytes)
+                    .collect();
+                tokens.extend(&example[..example.len() - 1]);
+                let target = |[token, next]: &[i32; 2]| {
+                    if *token >= HAS_TARGET {
+                        next & !HAS_TARGET
+                    } else {
+                        NO_TOKEN
+                    }
+                };
+                next.extend(example.array_windows().map(target));
+            }
             (Input::Tokens(tokens), Target::Tokens(next)) => {
                 tokens.extend(bytes[..bytes.len() - 1].iter().map(|b| i32::from(*b)));
                 next.extend(bytes[1..].iter().map(|b| i32::from(*b)));
@@ -195,6 +217,17 @@ impl RowLayout {
             }
         }
     }
+}
+
+/// Maps a blob into memory, which all processes that read it then share.
+///
+/// # Errors
+/// The system refuses.
+#[allow(unsafe_code)]
+pub fn map_blob(file: &File) -> std::io::Result<Mmap> {
+    // SAFETY: a blob never changes once it is named by its digest, so nobody writes or truncates
+    // it.
+    unsafe { Mmap::map(file) }
 }
 
 impl Rows {
@@ -214,10 +247,7 @@ impl Rows {
             }
             let open = File::open(&path).map_err(|e| DataError::read(&path, e))?;
             check_size(&path, &open, file.blob.bytes)?;
-            // A blob never changes once it is named by its digest: nobody writes or truncates the
-            // mapped file.
-            #[allow(unsafe_code)]
-            let map = unsafe { Mmap::map(&open) }.map_err(|e| DataError::read(&path, e))?;
+            let map = map_blob(&open).map_err(|e| DataError::read(&path, e))?;
             files.push((count, map));
             count += file.rows;
         }
@@ -245,7 +275,7 @@ impl Rows {
 /// do not fit together.
 ///
 /// A row has the model's input, then its target (a u32 class or an f32). For a language model it is
-/// a window of context + 1 bytes. See also [`PreparedManifest`].
+/// context + 1 bytes or tokens. See also [`PreparedManifest`].
 fn layout(input: &InputShape, format: &InputFormat, output: &OutputShape) -> Option<(Target, u64)> {
     let target = match (output, input) {
         (OutputShape::Classes { .. }, _) => Target::Classes(Vec::new()),
@@ -253,7 +283,11 @@ fn layout(input: &InputShape, format: &InputFormat, output: &OutputShape) -> Opt
         (OutputShape::NextByte, InputShape::Bytes { context }) => {
             return Some((Target::Tokens(Vec::new()), u64::from(*context) + 1));
         }
-        (OutputShape::NextByte, _) => return None,
+        (OutputShape::NextToken { .. }, InputShape::Bytes { context }) => {
+            let bytes = (u64::from(*context) + 1) * format.value_bytes() as u64;
+            return Some((Target::Tokens(Vec::new()), bytes));
+        }
+        (OutputShape::NextByte | OutputShape::NextToken { .. }, _) => return None,
     };
     let mut sides = match input {
         InputShape::Features(count) | InputShape::Bytes { context: count } => {

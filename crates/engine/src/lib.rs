@@ -44,6 +44,7 @@ pub use networks::net::NetInput;
 pub use numbers::shapes::feature_ranges;
 pub use numbers::threads::{set_threads, threads};
 pub use optimise::schedule::learning_rate;
+pub use predict::generator::{Generator, Sampling, Score};
 pub use predict::importance::{Importance, RowSample};
 pub use predict::predictor::{FastPredictor, Predictor};
 pub use speed::operations_per_second;

@@ -1,9 +1,10 @@
 //! Pretrained models: a published network, the body, with a new linear layer on top of it, the
-//! head.
+//! head. A language model is a published decoder, with or without adapters.
 //!
 //! Checkpoints have the tensors that are trained, by their paths here. [`export`] writes all
 //! tensors under their published names.
 
+mod decoder;
 mod encoder;
 mod published;
 mod resnet;
@@ -18,6 +19,9 @@ use burn::module::{Initializer, Module, ModuleDisplay};
 use burn::nn::{Dropout, DropoutConfig, Linear, LinearConfig};
 use burn::tensor::{Device, FloatDType, Tensor};
 
+use self::decoder::files::DecoderFile;
+pub use self::decoder::files::{adapter_weights, merged_weights};
+pub(crate) use self::decoder::{Decoder, Parameters};
 use self::published::PublishedFile;
 pub use self::published::{export, head_of, merge_shards, random_weights, tokenizer_of};
 use self::resnet::Resnet;
@@ -26,7 +30,7 @@ use self::vision::ImageEncoder;
 use crate::device::read::read_floats;
 use crate::device::{self, half};
 use crate::error::{SavedError, TrainError};
-use crate::kernels::{cast, cast_parameters, dropout, linear};
+use crate::kernels::{cast, cast_parameters, dropout, has_vectors, linear};
 use crate::metrics::loss_function::LossFunction;
 use crate::networks::module::replace_floats;
 use crate::networks::net::{BODY, Net, NetInput, Pass};
@@ -65,13 +69,22 @@ enum Layers<'a> {
 }
 
 impl Layers<'_> {
-    fn of(architecture: &Architecture) -> Layers<'_> {
-        match architecture {
+    /// # Errors
+    /// A decoder is no body.
+    fn of(architecture: &Architecture) -> Result<Layers<'_>, SavedError> {
+        Ok(match architecture {
             Architecture::Resnet(sizes) => Layers::Resnet(sizes, true),
             Architecture::TransformersResnet(sizes) => Layers::Resnet(sizes, false),
             Architecture::Bert(sizes) => Layers::Encoder(sizes.into()),
             Architecture::Encoder(sizes) => Layers::Encoder(sizes.clone()),
-        }
+            Architecture::Decoder(_) => {
+                let problem = "a language model computes no features".to_owned();
+                return Err(SavedError::Format {
+                    part: published::PART,
+                    problem,
+                });
+            }
+        })
     }
 }
 
@@ -79,7 +92,7 @@ impl Layers<'_> {
 /// no values yet.
 macro_rules! with_body {
     ($architecture:expr, |$new:ident| $work:expr) => {
-        match Layers::of($architecture) {
+        match Layers::of($architecture)? {
             Layers::Resnet(sizes, has_timm_names) => {
                 let $new = |device: &Device| Resnet::new(sizes, has_timm_names, device);
                 $work
@@ -151,6 +164,17 @@ pub(crate) fn build(
             model: "pretrained",
             problem: "its files were not uploaded; submit the spec with bonfire run".to_owned(),
         })?;
+    if let Some(sizes) = config.spec.model.decoder() {
+        check_processor()?;
+        let parameters = config
+            .spec
+            .model
+            .lora()
+            .map_or(Parameters::All, Parameters::NewAdapters);
+        let decoder = Decoder::open(sizes, &config.pretrained, parameters, &device)?;
+        return build_trainer(config, loss_function, device, |_| decoder);
+    }
+
     let features = network.architecture.features() as usize;
     let outputs = loss_function.outputs();
     // With random weights, the first gradients of the body would undo some of what it has learnt.
@@ -165,7 +189,7 @@ pub(crate) fn build(
     }
 
     check_input(&network.architecture, config.input)?;
-    let file = PublishedFile::open(config.pretrained)?;
+    let file = PublishedFile::open(&config.pretrained)?;
     with_body!(&network.architecture, |new| {
         let values = file.values_for(&new(&Device::flex()))?;
         let init = |device: &Device| Whole {
@@ -174,6 +198,17 @@ pub(crate) fn build(
             head: head.init(device),
         };
         build_trainer(config, loss_function, device, init)
+    })
+}
+
+/// Checks that this processor can run a [`Decoder`].
+pub(crate) fn check_processor() -> Result<(), TrainError> {
+    if has_vectors() {
+        return Ok(());
+    }
+    Err(TrainError::Unsupported {
+        model: "pretrained",
+        problem: "a language model needs a processor with AVX2 or NEON".to_owned(),
     })
 }
 
@@ -195,6 +230,9 @@ fn check_input(architecture: &Architecture, input: &InputShape) -> Result<(), Tr
 /// # Errors
 /// The first tensor that does not fit.
 pub fn check_weights(architecture: &Architecture, weights: &[u8]) -> Result<(), SavedError> {
+    if let Architecture::Decoder(sizes) = architecture {
+        return DecoderFile::open(sizes, weights).map(drop);
+    }
     let file = PublishedFile::open(weights)?;
     with_body!(architecture, |new| file.check(&new(&Device::flex())))
 }

@@ -72,7 +72,7 @@ fn seconds_per_step(spec: &Spec, input: &InputShape, rows: usize) -> Result<f64,
         total_steps: STEPS,
         steps_per_epoch: STEPS,
         device: DeviceSpec::Cpu,
-        pretrained: &[],
+        pretrained: Default::default(),
     })?;
 
     let values = |count: u32| (0..rows as u32 * count).map(|position| position % 7);

@@ -367,7 +367,7 @@ fn every_metric_of_a_task_is_reported() {
         let task = match toy.output {
             OutputShape::Classes { .. } => Task::Classification,
             OutputShape::Value { .. } => Task::Regression,
-            OutputShape::NextByte => Task::LanguageModel,
+            OutputShape::NextByte | OutputShape::NextToken { .. } => Task::LanguageModel,
         };
 
         // With more than two classes, some metrics need `data.positive`.

@@ -1,7 +1,7 @@
 //! Predictions with trained models.
 #![allow(clippy::unwrap_used)]
 
-use bonfire_engine::Predictor;
+use bonfire_engine::{Generator, Predictor, Sampling};
 use bonfire_spec::dataset::{InputShape, OutputShape, PAD};
 use bonfire_spec::spec::{Activation, ModelSpec, Norm};
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
@@ -119,18 +119,37 @@ fn texts_are_continued_byte_by_byte() {
     };
     let toy = toy(model, input.clone(), output.clone(), 16);
     let weights = saved(&mut *toy.build()).weights;
+    let mut trainer = toy.build();
+    let mut generator =
+        Generator::open(&toy.spec, &input, &output, &weights.clone().into()).unwrap();
+    let prompts = [vec![65, 66], vec![65], vec![70, 71, 72, 73]];
+    for count in 1..=prompts.len() {
+        let mut texts = prompts[..count].to_vec();
+        let mut take = |index: usize, byte: u32| {
+            // The judge reads the last four bytes again, including those that the model produced.
+            let text = &mut texts[index];
+            let mut window: Vec<i32> = text[text.len().saturating_sub(4)..]
+                .iter()
+                .map(|byte: &u32| byte.cast_signed())
+                .collect();
+            let last = window.len() - 1;
+            window.resize(4, PAD.into());
+            let outputs = trainer.outputs(BatchInput::Tokens(window), 1).unwrap();
+            let logits = &outputs[last * 257..][..256];
+            assert!(
+                logits
+                    .iter()
+                    .all(|logit| *logit <= logits[byte as usize] + 1e-6),
+                "{text:?}"
+            );
+            text.push(byte);
+            true
+        };
+        generator
+            .generate(&prompts[..count], 6, Sampling::GREEDY, &mut take)
+            .unwrap();
+        assert_eq!(texts[0].len(), 8);
+    }
     let mut predictor = Predictor::open(&toy.spec, &input, &output, &weights).unwrap();
-    let pad = i32::from(PAD);
-    // The result for a text does not depend on others in the same batch.
-    let both = predictor
-        .next_bytes(&[65, 66, pad, pad, 70, 71, 72, 73], 6)
-        .unwrap();
-    let single = predictor.next_bytes(&[65, 66, pad, pad], 6).unwrap();
-    assert_eq!(both[0], single[0]);
-    assert_eq!((both.len(), both[1].len()), (2, 6));
-    // The model sees the last four bytes, including those that it produced.
-    let produced: Vec<i32> = single[0].iter().map(|byte| i32::from(*byte)).collect();
-    let continued = predictor.next_bytes(&produced[..4], 2).unwrap();
-    assert_eq!(continued[0], single[0][4..]);
     assert!(predictor.predict(batch(0..1, &output)).is_err());
 }

@@ -206,7 +206,7 @@ fn models_that_do_not_fit_the_data_are_refused() {
     let toy = mlp_for(&image);
     let config = TrainerConfig {
         device: DeviceSpec::Cuda(0),
-        pretrained: &[],
+        pretrained: Default::default(),
         ..toy.config()
     };
     let refused = build(&config).err();

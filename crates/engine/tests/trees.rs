@@ -91,7 +91,7 @@ fn train(
         total_steps: 100,
         steps_per_epoch: 1,
         device: DeviceSpec::Cpu,
-        pretrained: &[],
+        pretrained: Default::default(),
     })
     .unwrap();
     let AnyTrainer::Rounds(mut trainer) = trainer else {

@@ -2,6 +2,8 @@
 
 pub mod checkpoint_data;
 pub mod dependencies;
+pub mod hugging_face;
+pub mod language;
 pub mod networks;
 pub mod origin;
 pub mod portable;

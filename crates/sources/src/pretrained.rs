@@ -1,5 +1,6 @@
 //! Takes a pretrained network from the hub or from a folder, checks it, and uploads it.
 
+mod examples;
 mod hub;
 mod settings;
 mod source;
@@ -10,16 +11,20 @@ use bonfire_client::dataset::import::interrupted;
 use bonfire_client::sweep::program::send;
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::{Client, Error, ErrorKind, Reporter, text};
-use bonfire_data::Tokenizer;
+use bonfire_data::{TextFiles, TextFormat, Tokenizer};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::network::{CONFIG, Network, NetworkInput};
+use bonfire_domain::network::{
+    Architecture, CONFIG, ConfigFiles, GENERATION_CONFIG, Network, NetworkInput, TOKENIZER_CONFIG,
+};
 use bonfire_domain::spec::{ModelSpec, Precision, PretrainedSpec, Problem, TrainedPart};
 
+pub use self::examples::ExampleSummary;
 use self::hub::Snapshot;
 use self::source::{NetworkFile, Source, damaged};
 
 const TOKENIZER: &str = "tokenizer.json";
+const TEMPLATE: &str = "chat_template.jinja";
 const README: &str = "README.md";
 
 /// A spec with its network, if it has one, and the files that the fleet needs for it.
@@ -49,13 +54,19 @@ pub async fn find(file: &SpecFile, reporter: Reporter) -> Result<WithNetwork, Er
     if let ModelSpec::Pretrained(model) = &mut found.spec.model
         && !file.spec.is_warm_start()
     {
-        files = read(model, file.folder(), precision, reporter)
-            .await
-            .map_err(|failure| at("model.name", failure))?;
+        files = read(
+            model,
+            file.folder(),
+            precision,
+            file.spec.tunes_language_model(),
+            reporter,
+        )
+        .await
+        .map_err(|failure| at("model.name", failure))?;
     }
     for (column, embedding) in found.spec.data.iter_mut().flat_map(|data| &mut data.embed) {
         let mut model = embedding.as_model();
-        let read = read(&mut model, file.folder(), precision, reporter).await;
+        let read = read(&mut model, file.folder(), precision, false, reporter).await;
         files.extend(read.map_err(|failure| at(&format!("data.embed.{column}.name"), failure))?);
         embedding.name = model.name;
         embedding.network = model.network;
@@ -72,8 +83,10 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<SpecFile, Error>
         found = find(file, client.reporter) => found?,
         () = client.stop.cancelled() => return Err(interrupted()),
     };
-    if found.file.spec.model.is_pretrained() || found.file.spec.embeds_columns() {
-        found.file.check_data()?;
+    if (found.file.spec.model.is_pretrained() || found.file.spec.embeds_columns())
+        && let Some(peeked) = found.file.check_data()?
+    {
+        found.check_examples(&peeked)?;
     }
     for file in found.files {
         if let Some(path) = &file.path {
@@ -97,6 +110,7 @@ async fn read(
     model: &mut PretrainedSpec,
     folder: &Path,
     precision: Precision,
+    is_language_model: bool,
     reporter: Reporter,
 ) -> Result<Vec<NetworkFile>, Error> {
     let (name, revision) = model.name.split_once('@').unwrap_or((&model.name, "main"));
@@ -120,12 +134,31 @@ async fn read(
         return Err(lacks(CONFIG));
     }
 
+    let unsupported = |why: String| Error::invalid(format!("{name} is not supported: {why}"));
     let architecture = configs.architecture().map_err(|why| {
-        Error::invalid(format!("{name} is not supported: {why}")).hint(
-            "bonfire has timm's resnet18 to resnet152, and transformers' bert, distilbert, roberta, xlm-roberta, vit, dinov2 and resnet; \
+        unsupported(why).hint(
+            "bonfire has timm's resnet18 to resnet152, and transformers' bert, distilbert, roberta, xlm-roberta, vit, dinov2, resnet, \
+             llama, mistral, qwen2 and qwen3; \
              tune other networks as a program, like examples/transformers",
         )
     })?;
+
+    match (
+        matches!(architecture, Architecture::Decoder(_)),
+        is_language_model,
+    ) {
+        (true, false) => {
+            let failure = Error::invalid(format!(
+                "{name} is a language model, which only writes texts"
+            ));
+            return Err(failure.hint("use task: language_model, or an encoder such as sentence-transformers/all-MiniLM-L6-v2"));
+        }
+        (false, true) => {
+            let failure = Error::invalid(format!("{name} is no language model"));
+            return Err(failure.hint("use one such as HuggingFaceTB/SmolLM2-135M-Instruct"));
+        }
+        _ => {}
+    }
 
     let unused = configs.unused_layers();
     if !unused.is_empty() {
@@ -147,16 +180,25 @@ async fn read(
                 "save the model and its tokenizer to a folder with transformers' save_pretrained",
             )
         })?;
-        let tokens = Tokenizer::new(&json, positions)
-            .map_err(|e| damaged(&e, &path))?
-            .vocabulary();
+        let (tokens, changed) = if is_language_model {
+            let files = text_files(&source, &configs, &json).await?;
+            let format = TextFormat::new(&files).map_err(unsupported)?;
+            (format.vocabulary(), serde_json::to_vec(&files).ok())
+        } else {
+            let tokenizer = Tokenizer::new(&json, positions).map_err(|e| damaged(&e, &path))?;
+            configs.check_tokenizer(&json).map_err(unsupported)?;
+            let (prompt, lower_case) = architecture.text_preprocessing();
+            (
+                tokenizer.vocabulary(),
+                Tokenizer::with_preprocessing(&json, prompt, lower_case),
+            )
+        };
         if tokens > vocabulary as usize {
             let problem =
                 format!("{TOKENIZER} has {tokens} tokens, but the network only {vocabulary}");
             return Err(damaged(&problem, &path));
         }
-        let (prompt, lower_case) = architecture.text_preprocessing();
-        let (path, content) = match Tokenizer::with_preprocessing(&json, prompt, lower_case) {
+        let (path, content) = match changed {
             Some(content) => (None, content),
             None => (Some(path), json),
         };
@@ -202,6 +244,21 @@ async fn read(
     }));
 
     Ok(files)
+}
+
+async fn text_files(
+    source: &Source,
+    configs: &ConfigFiles,
+    tokenizer: &[u8],
+) -> Result<TextFiles, Error> {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    Ok(TextFiles {
+        config: configs.0[CONFIG].clone(),
+        generation_config: configs.0[GENERATION_CONFIG].clone(),
+        tokenizer_config: configs.0[TOKENIZER_CONFIG].clone(),
+        tokenizer: text(tokenizer),
+        template: source.read_optional(TEMPLATE).await?.as_deref().map(text),
+    })
 }
 
 impl WithNetwork {

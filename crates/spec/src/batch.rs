@@ -42,7 +42,8 @@ pub enum Target {
     Classes(Vec<i32>),
     /// Shape `[rows]`, standardized.
     Values(Vec<f32>),
-    /// Shape `[rows, context]`, the byte after each position.
+    /// Shape `[rows, context]`, the byte or token after each position. Negative where the model
+    /// need not predict it.
     Tokens(Vec<i32>),
 }
 

@@ -149,6 +149,8 @@ pub const VOCABULARY: u32 = 257;
 
 /// The padding after the tokens of a pretrained model.
 pub const NO_TOKEN: i32 = -1;
+/// Is added to a token of a pretrained language model if the model learns to predict the next one.
+pub const HAS_TARGET: i32 = 1 << 30;
 
 /// The output of a model for one row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -163,9 +165,20 @@ pub enum OutputShape {
     Value { mean: f64, std: f64 },
     /// Logits over [`VOCABULARY`] for each position of the window.
     NextByte,
+    /// Logits over the vocabulary of a pretrained language model, for each position that has
+    /// [`HAS_TARGET`].
+    NextToken {
+        vocabulary: u32,
+        /// Whether the rows had no prompts, so that the model continues texts.
+        is_plain_text: bool,
+    },
 }
 
 impl OutputShape {
+    pub fn is_text(&self) -> bool {
+        matches!(self, OutputShape::NextByte | OutputShape::NextToken { .. })
+    }
+
     /// The names of the classes; empty for other tasks.
     pub fn classes(&self) -> &[String] {
         match self {
@@ -400,7 +413,8 @@ pub fn parse_version(text: &str) -> Option<Digest> {
 /// Training, validation and test rows in blocks of fixed width, prepared once for all trials.
 ///
 /// A row has `row_bytes` bytes. Features and images: little-endian f32 values, then the target (u32
-/// class or f32 value). Language models: the `context + 1` bytes of a window. Classified texts:
+/// class or f32 value). Language models: the `context + 1` bytes of a window, or as many i32
+/// tokens of an example. Classified texts:
 /// `context` u16 tokens, then the u32 class. Encoded images have one byte for each value instead of
 /// an f32, and the tokens of a pretrained model are i32. With [`Preparation::indexes_categories`],
 /// a one-hot column of several categories is a single u32: its index + 1, or 0 for none.

@@ -3,6 +3,7 @@
 //! [`draft`] selects label, task, columns and a small search, and explains its choices in comments.
 //! The spec always passes [`check`] and [`validate`].
 
+mod chats;
 mod choose;
 mod networks;
 mod objective;
@@ -79,6 +80,16 @@ pub enum DraftError {
 /// # Errors
 /// The table or the label is unsuitable.
 pub fn draft(table: &DataTable<'_>, label: Option<&str>) -> Result<Draft, DraftError> {
+    if label.is_none() && chats::has_chats(table) {
+        return Ok(Draft {
+            name: name_of(table.title),
+            label: None,
+            task: Task::LanguageModel,
+            notes: Vec::new(),
+            text: write_files(table) + &chats::rest(),
+        });
+    }
+
     let choice = choose(table, label)?;
     let first_message = |problems: Vec<Problem>| {
         let problem = problems.into_iter().next();
@@ -115,8 +126,8 @@ fn notes(table: &DataTable<'_>, choice: &Choice<'_>) -> Vec<String> {
     not_used(unused.map(|column| (column.name.as_str(), beside(&input.name))))
 }
 
-/// - `batch`: the batch size of a network.
-fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
+/// The start of a spec, up to the settings for reading its files.
+fn write_files(table: &DataTable<'_>) -> String {
     let name = name_of(table.title);
     let mut out = format!(
         "# Written by `bonfire init`. Change what you like, then start it:\n#\n#   bonfire run {name}.yaml\n#\n\
@@ -151,6 +162,17 @@ fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
             .join(", ");
         line(format!("  types: {{ {types} }}"));
     }
+
+    out
+}
+
+/// - `batch`: the batch size of a network.
+fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
+    let mut out = write_files(table);
+    let mut line = |text: String| {
+        out.push_str(&text);
+        out.push('\n');
+    };
 
     if let Some(label) = choice.label {
         let why = choice.why_label;

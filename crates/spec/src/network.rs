@@ -2,12 +2,14 @@
 //! input.
 
 mod config;
+mod decoder;
 mod images;
 mod sentences;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::config::{CONFIG, ConfigFiles};
+pub use self::decoder::{Decoder, GENERATION_CONFIG, Stretch, TOKENIZER_CONFIG};
 pub use self::images::PREPROCESSOR;
 pub use self::sentences::MODULES;
 use crate::dataset::BlobRef;
@@ -32,7 +34,8 @@ pub struct Network {
     /// `model.safetensors`, as it was published, or its shards in one file.
     pub weights: BlobRef,
     /// `tokenizer.json`, for a network that reads texts. It includes
-    /// [`Architecture::text_preprocessing`].
+    /// [`Architecture::text_preprocessing`]. That of a decoder also has its settings and its chat
+    /// template.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tokenizer: Option<BlobRef>,
     /// Whether its stored features are computed in bf16.
@@ -61,6 +64,7 @@ pub enum Architecture {
     TransformersResnet(Resnet),
     Bert(Bert),
     Encoder(Encoder),
+    Decoder(Decoder),
 }
 
 /// What a network reads.
@@ -254,6 +258,10 @@ impl Architecture {
                 positions: bert.positions,
                 vocabulary: bert.vocabulary,
             },
+            Architecture::Decoder(decoder) => NetworkInput::Text {
+                positions: decoder.positions,
+                vocabulary: decoder.vocabulary,
+            },
             Architecture::Encoder(encoder) => match &encoder.embeddings {
                 Embeddings::Image(image) => NetworkInput::Images(&image.preprocessing),
                 Embeddings::Text(text) => NetworkInput::Text {
@@ -272,6 +280,7 @@ impl Architecture {
             }
             Architecture::Bert(bert) => bert.width,
             Architecture::Encoder(encoder) => encoder.width,
+            Architecture::Decoder(decoder) => decoder.width,
         }
     }
 
@@ -310,6 +319,7 @@ impl Architecture {
             }
             Architecture::Bert(bert) => Encoder::from(bert).has_valid_sizes(),
             Architecture::Encoder(encoder) => encoder.has_valid_sizes(),
+            Architecture::Decoder(decoder) => decoder.has_valid_sizes(),
         }
     }
 }

@@ -159,3 +159,10 @@ def test_what_cannot_be_obeyed_is_refused_or_named(here):
     config = json.loads((here.path / "vit/config.json").read_text())
     write_json(here.path / "vit", {"config.json": config | {"hidden_act": "relu"}})
     assert "sets hidden_act" in here.refusal("validate", "spec.yaml")
+
+
+@pytest.mark.parametrize("setting", [{"truncation_side": "left"}, {"do_lower_case": False}])
+def test_a_setting_with_which_transformers_gets_other_tokens_is_refused(here, setting):
+    spec = here.spec("bert")
+    (here.path / "bert/tokenizer_config.json").write_text(json.dumps(setting))
+    assert f"tokenizer_config.json sets {next(iter(setting))}" in here.refusal("validate", spec)

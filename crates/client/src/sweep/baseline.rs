@@ -81,7 +81,7 @@ impl Baseline {
                 value: of_values(metric, *std, &values, &weights)?,
                 about: String::new(),
             },
-            OutputShape::NextByte => return None,
+            OutputShape::NextByte | OutputShape::NextToken { .. } => return None,
         };
         baseline.value.is_finite().then_some(baseline)
     }

@@ -30,7 +30,11 @@ struct Texts<'a> {
 fn texts_of(spec: &Spec) -> Vec<Texts<'_>> {
     let of_model = || {
         let text = spec.data.as_ref()?.text.as_ref()?;
-        let network = spec.model.network()?;
+        // A language model cuts nothing.
+        let network = spec
+            .model
+            .network()
+            .filter(|_| !spec.tunes_language_model())?;
         Some(Texts {
             column: &text.column,
             context: text.context,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bonfire_spec::dataset::ENCODED;
 use bonfire_spec::dates::{DateError, date_order};
 use bonfire_spec::spec::ColumnKind;
+use bonfire_spec::spec::language_model::{MESSAGES, TOOLS};
 
 use super::profile::{CellExample, ColumnProfile, NUMBERS_PER_TEXT};
 use super::{ColumnPlan, NumberFormat, image, set_nulls, set_type};
@@ -56,7 +57,7 @@ impl ColumnPlanner<'_> {
         }
 
         let are_lists = forced.is_none() && profile.kind() == ColumnKind::Image;
-        if self.options.keeps_texts(&name) && !are_lists {
+        if self.options.keeps_texts(&name) && !are_lists && profile.lists == 0 {
             return Ok(self.plan_texts(name, profile, forced));
         }
 
@@ -346,6 +347,8 @@ impl ColumnPlanner<'_> {
             (ColumnKind::Text, _, _) if profile.has_objects => {
                 note("objects are read as text".to_owned());
             }
+            // A language model reads these lists as they are.
+            (ColumnKind::Text, _, _) if [MESSAGES, TOOLS].contains(&plan.name.as_str()) => {}
             (ColumnKind::Text, _, _) if profile.lists > 0 => {
                 note("lists of different lengths or of texts are read as text".to_owned());
             }

@@ -379,6 +379,7 @@ pub(crate) fn as_text(array: &ArrayRef) -> RowResult<ArrayRef> {
         | DataType::Utf8View
         | DataType::Null => cast_checked(array, &DataType::LargeUtf8),
         number if number.is_numeric() => cast_checked(array, &DataType::LargeUtf8),
+        kind if super::chats::is_chat(kind) => super::chats::as_json(array),
         _ => {
             let array = &cast_checked(array, &in_utc(array.data_type()))?;
             let options = FormatOptions::default();

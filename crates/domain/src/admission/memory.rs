@@ -74,7 +74,9 @@ fn text_length_caveat(spec: &Spec, columns: &[Column], rows: u64) -> &'static st
             .data
             .is_some_and(|data| data.text.is_some())
     };
-    if spec.model.trains_body() && has_texts() {
+    if spec.tunes_language_model() {
+        " for examples of up to 1,024 tokens"
+    } else if spec.model.trains_body() && has_texts() {
         " if a text fills data.text.context"
     } else {
         ""

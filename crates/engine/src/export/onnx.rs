@@ -466,7 +466,7 @@ fn add_outputs(
             let value = builder.reshape(&value, &[-1]);
             add_output(builder, &value, "value", kind, &[0]);
         }
-        OutputShape::NextByte => {
+        OutputShape::NextByte | OutputShape::NextToken { .. } => {
             let context = builder.graph.input[0].kind.as_ref().and_then(|kind| {
                 let shape = kind.tensor.as_ref()?.shape.as_ref()?;
                 shape.dim.get(1)?.value

@@ -18,17 +18,11 @@ pub fn dropout<const D: usize>(layer: &Dropout, x: Tensor<D>) -> Tensor<D> {
     let Some(mask) = DropoutMask::draw(layer, &x.device()) else {
         return x;
     };
-    let masked = move |values: &[f32]| {
-        generate(
-            values.len(),
-            CHUNK,
-            #[inline(always)]
-            |start, masked| mask.apply(start, &values[start..], masked),
-        )
-    };
     let shape = x.dims();
     operation([x.into_dispatch()], shape, |[x]| {
-        (masked(&x), move |dy: &[f32], _| [Some(masked(dy))])
+        (mask.masked(&x), move |dy: &[f32], _| {
+            [Some(mask.masked(dy))]
+        })
     })
 }
 
@@ -84,6 +78,15 @@ impl DropoutMask {
             threshold: (layer.prob * 2_f64.powi(32)) as u32,
             scale: (1.0 / (1.0 - layer.prob)) as f32,
         })
+    }
+
+    pub(super) fn masked(&self, values: &[f32]) -> Vec<f32> {
+        generate(
+            values.len(),
+            CHUNK,
+            #[inline(always)]
+            |start, masked| self.apply(start, &values[start..], masked),
+        )
     }
 
     /// - `start`: the position of the first value.

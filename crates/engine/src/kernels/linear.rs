@@ -10,7 +10,7 @@ use burn::tensor::{DType, Tensor, bf16};
 use super::cast::cast;
 #[cfg(feature = "gpu")]
 use super::gpu;
-use super::matmul::{BLOCK_DEPTH, Matrix, Number, deep_product, offsets, product, sum_rows};
+use super::matmul::{BLOCK_DEPTH, Matrix, Number, deep_product, product, sum_rows, with_rows};
 use super::operation::{Values, bias_or_zeros, flat, has_kernels, on_tensors};
 use super::panels::DenseMatrix;
 use super::shard_sums::ShardSums;
@@ -116,14 +116,5 @@ fn dense<T: Number, const D: usize>(
             [dx, dweight, dbias]
         };
         (flat(y), backward)
-    })
-}
-
-/// Calls `work` with the row-major matrix that has `width` columns.
-fn with_rows<V, T>(values: &[V], width: usize, work: impl FnOnce(Matrix<'_, V>) -> T) -> T {
-    work(Matrix {
-        values,
-        rows: &offsets(values.len() / width, width),
-        columns: &offsets(width, 1),
     })
 }

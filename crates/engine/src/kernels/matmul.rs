@@ -14,10 +14,10 @@ mod tests;
 
 use std::ops::Range;
 
-use burn::tensor::{DType, Element};
+use burn::tensor::{DType, Element, bf16};
 use bytemuck::Pod;
 
-use super::panels::{DenseMatrix, with_panels};
+use super::panels::{DenseMatrix, with_panels, with_widened};
 use super::tiles::{Operands, TILE_COLUMNS, TILE_ROWS, add_block};
 use super::vector::{column_sums, generate, generate_rectangles, map_tasks};
 use crate::numbers::threads::threads;
@@ -50,6 +50,19 @@ pub(super) struct Matrix<'a, T = f32> {
 /// `count` offsets, `stride` apart.
 pub(super) fn offsets(count: usize, stride: usize) -> Vec<usize> {
     (0..count).map(|index| index * stride).collect()
+}
+
+/// Calls `work` with the row-major matrix that has `width` columns.
+pub(super) fn with_rows<V, T>(
+    values: &[V],
+    width: usize,
+    work: impl FnOnce(Matrix<'_, V>) -> T,
+) -> T {
+    work(Matrix {
+        values,
+        rows: &offsets(values.len() / width, width),
+        columns: &offsets(width, 1),
+    })
 }
 
 impl<T> Matrix<'_, T> {
@@ -122,6 +135,81 @@ fn add_product(
     }
 }
 
+/// Adds the product to a row-major matrix, on this thread.
+pub(super) fn add_product_to(left: Matrix<'_>, right: DenseMatrix<'_>, output: &mut [f32]) {
+    let mut rows: Vec<&mut [f32]> = output.chunks_mut(right.width).collect();
+    add_product(left, right, &mut rows, &add_block);
+}
+
+/// The right side of a product in f32. bf16 loses nothing when it is widened.
+#[derive(Clone, Copy)]
+pub(super) enum Weights<'a> {
+    F32(DenseMatrix<'a>),
+    Bf16(DenseMatrix<'a, bf16>),
+}
+
+impl Weights<'_> {
+    pub fn depth(self) -> usize {
+        match self {
+            Weights::F32(matrix) => matrix.depth,
+            Weights::Bf16(matrix) => matrix.depth,
+        }
+    }
+
+    pub fn transposed(self) -> Self {
+        match self {
+            Weights::F32(matrix) => Weights::F32(matrix.transposed()),
+            Weights::Bf16(matrix) => Weights::Bf16(matrix.transposed()),
+        }
+    }
+}
+
+/// Like [`product`] for each term, in one pass over the result, which has this shape.
+pub(super) fn sum_of_products(
+    shape: [usize; 2],
+    terms: &[(Matrix<'_>, Weights<'_>)],
+    bias: Option<&[f32]>,
+) -> Vec<f32> {
+    let depth: usize = terms.iter().map(|(_, right)| right.depth()).sum();
+    let first = column_sums(bias.into_iter(), shape[1]);
+    let multiply = |rows: Range<usize>, columns: Range<usize>, output: &mut [&mut [f32]]| {
+        for (left, right) in terms {
+            let left = Matrix {
+                rows: &left.rows[rows.clone()],
+                ..*left
+            };
+            match right {
+                Weights::F32(right) => {
+                    add_product(left, right.columns(columns.clone()), output, &add_block)
+                }
+                Weights::Bf16(right) => {
+                    let right = right.columns(columns.clone());
+                    for (block, columns) in left.columns.chunks(BLOCK_DEPTH).enumerate() {
+                        let left = Matrix { columns, ..left };
+                        with_widened(right.block(block), |right| {
+                            add_product(left, right, output, &add_block)
+                        });
+                    }
+                }
+            }
+        }
+    };
+    generate_rectangles(
+        shape[0],
+        &first,
+        rectangle(shape, threads_for(shape, depth)),
+        &multiply,
+    )
+}
+
+fn threads_for(shape: [usize; 2], depth: usize) -> usize {
+    if shape[0] * shape[1] * depth < PARALLEL_MIN {
+        1
+    } else {
+        threads()
+    }
+}
+
 /// The row-major product, computed on all threads, with `bias` added to each row. The result has
 /// the same bits with any instruction set and any number of threads.
 pub(super) fn product<T: Number>(
@@ -130,11 +218,7 @@ pub(super) fn product<T: Number>(
     bias: Option<&[f32]>,
 ) -> Vec<T> {
     let shape = [left.rows.len(), right.width];
-    let threads = if shape[0] * shape[1] * right.depth < PARALLEL_MIN {
-        1
-    } else {
-        threads()
-    };
+    let threads = threads_for(shape, right.depth);
     // Each sum starts at zero, which turns a bias of -0 into 0.
     let bias = column_sums(bias.into_iter(), right.width);
     let first: Vec<T> = bias.iter().copied().map(T::round).collect();

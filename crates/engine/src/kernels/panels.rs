@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::ops::Range;
 
 use super::lines::{Cache, Line, prefetch, transpose};
-use super::matmul::BLOCK_DEPTH;
+use super::matmul::{BLOCK_DEPTH, Number};
 use super::vector::{LANES, vectorized};
 
 /// Rows that are copied together, panel by panel, while the next ones are prefetched.
@@ -93,6 +93,36 @@ pub(super) fn with_panels(block: DenseMatrix<'_>, work: impl FnOnce(&[Line])) {
     memory.resize(length.max(memory.len()), Line::default());
     pack(block, &mut memory[..length]);
     work(&memory[..length]);
+    MEMORY.set(memory);
+}
+
+/// Calls `work` with a copy of `block` in f32.
+pub(super) fn with_widened<T: Number>(
+    block: DenseMatrix<'_, T>,
+    work: impl FnOnce(DenseMatrix<'_>),
+) {
+    thread_local! {
+        static MEMORY: Cell<Vec<f32>> = const { Cell::new(Vec::new()) };
+    }
+    let mut memory = MEMORY.take();
+    let length = block.depth * block.width;
+    memory.resize(length.max(memory.len()), 0.0);
+    let stored = block.stored(0).len();
+    vectorized(
+        #[inline(always)]
+        || {
+            for (index, copy) in memory[..length].chunks_mut(stored).enumerate() {
+                let pairs = copy.iter_mut().zip(block.stored(index));
+                pairs.for_each(|(copy, value)| *copy = value.widen());
+            }
+        },
+    );
+    let copy = DenseMatrix::of(&memory[..length], stored);
+    work(if block.is_transposed {
+        copy.transposed()
+    } else {
+        copy
+    });
     MEMORY.set(memory);
 }
 

@@ -20,7 +20,7 @@ pub(super) const CHUNK: usize = 1 << 14;
 
 /// Whether the processor has vectors with fused multiply-add. Without it, `mul_add` is a slow
 /// function call.
-pub(super) fn has_vectors() -> bool {
+pub(crate) fn has_vectors() -> bool {
     !matches!(Arch::new(), Arch::Scalar)
 }
 

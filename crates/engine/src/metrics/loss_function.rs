@@ -3,8 +3,9 @@
 
 use bonfire_spec::BatchTarget;
 use bonfire_spec::classes::Positive;
-use bonfire_spec::dataset::{InputShape, OutputShape, VOCABULARY};
+use bonfire_spec::dataset::{InputShape, OutputShape};
 use bonfire_spec::spec::{ClassWeights, LossSpec};
+use bonfire_spec::validate::outputs_of;
 use burn::tensor::{Device, Int, Tensor, TensorData};
 
 use crate::kernels::{log_softmax, softmax};
@@ -25,8 +26,8 @@ pub(crate) enum LossFunction {
     /// Squared error of the standardised target. `std`, its standard deviation, converts metrics
     /// back to the unit of the target.
     Value { std: f64 },
-    /// Cross-entropy at each of `context` positions, over [`VOCABULARY`].
-    NextByte { context: usize },
+    /// Cross-entropy at each of `context` positions that has a target.
+    NextToken { context: usize, vocabulary: usize },
 }
 
 /// The targets of a batch on a device: one per row or, for a language model, one per position.
@@ -64,9 +65,10 @@ impl LossFunction {
                 })
             }
             OutputShape::Value { std, .. } => Ok(LossFunction::Value { std: *std }),
-            OutputShape::NextByte => match input {
-                InputShape::Bytes { context } => Ok(LossFunction::NextByte {
+            OutputShape::NextByte | OutputShape::NextToken { .. } => match input {
+                InputShape::Bytes { context } => Ok(LossFunction::NextToken {
                     context: *context as usize,
+                    vocabulary: outputs_of(output) as usize,
                 }),
                 _ => {
                     let problem = "a language model reads bytes, but the data has numbers: set data.text, or another task";
@@ -81,14 +83,14 @@ impl LossFunction {
         match self {
             LossFunction::Classes { classes, .. } => *classes,
             LossFunction::Value { .. } => 1,
-            LossFunction::NextByte { .. } => VOCABULARY as usize,
+            LossFunction::NextToken { vocabulary, .. } => *vocabulary,
         }
     }
 
     /// Number of targets in a row.
     pub fn targets_per_row(&self) -> usize {
         match self {
-            LossFunction::NextByte { context } => *context,
+            LossFunction::NextToken { context, .. } => *context,
             _ => 1,
         }
     }
@@ -106,9 +108,15 @@ impl LossFunction {
             (LossFunction::Value { .. }, BatchTarget::Values(values)) => {
                 check_length("target", values.len(), rows, 1)
             }
-            (LossFunction::NextByte { context }, BatchTarget::Tokens(ids)) => {
+            (
+                LossFunction::NextToken {
+                    context,
+                    vocabulary,
+                },
+                BatchTarget::Tokens(ids),
+            ) => {
                 check_length("target", ids.len(), rows, *context)?;
-                check_ids("byte", ids, VOCABULARY as usize)
+                check_ids("token", &present(ids).collect::<Vec<_>>(), *vocabulary)
             }
             _ => Err("its targets belong to another task".to_owned()),
         }
@@ -257,7 +265,7 @@ impl Target {
         let targets = target_count(batch_target);
         match batch_target {
             BatchTarget::Classes(ids) | BatchTarget::Tokens(ids) => Target::Ids(Tensor::from_data(
-                TensorData::new(ids.clone(), [targets, 1]),
+                TensorData::new(present(ids).collect(), [targets, 1]),
                 device,
             )),
             BatchTarget::Values(values) => Target::Values(Tensor::from_data(
@@ -268,10 +276,15 @@ impl Target {
     }
 }
 
+/// The ids without the gaps in the targets of a language model.
+fn present(ids: &[i32]) -> impl Iterator<Item = i32> {
+    ids.iter().copied().filter(|id| *id >= 0)
+}
+
 /// The number of targets of a batch.
 pub(crate) fn target_count(target: &BatchTarget) -> usize {
     match target {
-        BatchTarget::Classes(ids) | BatchTarget::Tokens(ids) => ids.len(),
+        BatchTarget::Classes(ids) | BatchTarget::Tokens(ids) => present(ids).count(),
         BatchTarget::Values(values) => values.len(),
     }
 }
@@ -427,7 +440,10 @@ mod tests {
             (classes(0.0, ClassWeights::Balanced), labels()),
             (classes(0.2, ClassWeights::Balanced), labels()),
             (
-                LossFunction::NextByte { context: 3 },
+                LossFunction::NextToken {
+                    context: 3,
+                    vocabulary: 257,
+                },
                 BatchTarget::Tokens(vec![7, 0, 255]),
             ),
             (

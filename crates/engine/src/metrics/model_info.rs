@@ -73,7 +73,7 @@ impl ModelInfo {
     /// Whether [`ModelInfo::count_outputs`] applies. The metrics of a language model need only its
     /// cross-entropy.
     pub(crate) fn counts_outputs(&self) -> bool {
-        !matches!(self.loss_function, LossFunction::NextByte { .. })
+        !matches!(self.loss_function, LossFunction::NextToken { .. })
     }
 
     /// Like [`ModelInfo::count`], from the raw outputs of a training pass. The tally of a

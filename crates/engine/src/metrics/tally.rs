@@ -28,7 +28,7 @@ impl LossFunction {
             // all standardised.
             LossFunction::Value { .. } => 5,
             // Loss and number of positions.
-            LossFunction::NextByte { .. } => 2,
+            LossFunction::NextToken { .. } => 2,
         }
     }
 
@@ -47,7 +47,7 @@ impl LossFunction {
         match self {
             LossFunction::Classes { classes, .. } => 1 + classes,
             LossFunction::Value { .. } => 1,
-            LossFunction::NextByte { context } => *context,
+            LossFunction::NextToken { context, .. } => *context,
         }
     }
 
@@ -66,7 +66,7 @@ impl LossFunction {
             Target::Ids(ids) => read_floats(log_softmax(output.clone()).gather(1, ids))?,
             Target::Values(_) => Vec::new(),
         };
-        if !matches!(self, LossFunction::NextByte { .. }) {
+        if !matches!(self, LossFunction::NextToken { .. }) {
             predictions.append(&mut read_floats(output)?);
         }
         Ok(predictions)
@@ -98,7 +98,11 @@ impl LossFunction {
             }
             _ => {
                 let log_p: f64 = predictions.iter().map(|log_p| f64::from(*log_p)).sum();
-                count_positions(tally, -log_p, predictions.len());
+                count_positions(
+                    tally,
+                    -log_p,
+                    super::loss_function::target_count(batch_target),
+                );
             }
         }
     }
@@ -143,7 +147,7 @@ impl LossFunction {
                 };
                 with_loss(errors.mse(), Counts::Errors(&errors))
             }
-            (LossFunction::NextByte { .. }, [loss, positions]) if *positions > 0.0 => {
+            (LossFunction::NextToken { .. }, [loss, positions]) if *positions > 0.0 => {
                 let loss = loss / positions;
                 with_loss(loss, Counts::Bytes { loss })
             }
@@ -241,7 +245,7 @@ mod tests {
 
     fn row_count(loss_function: &LossFunction, batch_target: &BatchTarget) -> usize {
         match loss_function {
-            LossFunction::NextByte { context } => {
+            LossFunction::NextToken { context, .. } => {
                 crate::metrics::loss_function::target_count(batch_target) / context
             }
             _ => crate::metrics::loss_function::target_count(batch_target),
@@ -345,7 +349,10 @@ mod tests {
 
     #[test]
     fn perplexity_matches_manual_result() {
-        let loss_function = LossFunction::NextByte { context: 2 };
+        let loss_function = LossFunction::NextToken {
+            context: 2,
+            vocabulary: 257,
+        };
         check(
             &loss_function,
             &[0.0; 2 * 257],
@@ -356,7 +363,10 @@ mod tests {
 
     #[test]
     fn an_empty_tally_has_no_metrics() {
-        let loss_function = LossFunction::NextByte { context: 2 };
+        let loss_function = LossFunction::NextToken {
+            context: 2,
+            vocabulary: 257,
+        };
         assert_eq!(loss_function.metrics(&[0.0; 2]), vec![]);
     }
 }

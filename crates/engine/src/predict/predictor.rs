@@ -3,18 +3,17 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use bonfire_spec::dataset::{InputShape, OutputShape, PAD, VOCABULARY};
+use bonfire_spec::dataset::{InputShape, OutputShape};
 use bonfire_spec::scoring::Metric;
 use bonfire_spec::spec::{DeviceSpec, EngineSpec, ModelSpec, Precision, Spec, TrainedPart};
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 
 use crate::builtin::build;
 use crate::error::TrainError;
-use crate::kernels::argmax;
 use crate::metrics::MetricName;
 use crate::predict::dense::{DenseNetwork, ROWS_MAX};
 use crate::pretrained::{Frozen, head_of};
-use crate::train::trainer::{AnyTrainer, GradientTrainer, TrainerConfig};
+use crate::train::trainer::{AnyTrainer, TrainerConfig};
 
 /// A trained model, for predictions and evaluations on the CPU.
 pub struct Predictor {
@@ -27,13 +26,7 @@ pub struct Predictor {
     /// `None` if the model has other layers than dense ones.
     fast: Option<Arc<FastPredictor>>,
     output: OutputShape,
-    /// The context length in bytes, if it is a language model.
-    context: Option<usize>,
 }
-
-/// Number of bytes that a language model processes at a time, rounded up to whole texts. It limits
-/// the memory for the outputs.
-const TOKENS_MAX: usize = 1 << 14;
 
 impl Predictor {
     /// - `weights`: a safetensors file, as in checkpoints. For a pretrained model, the result of
@@ -78,7 +71,7 @@ impl Predictor {
             total_steps: 1,
             steps_per_epoch: 1,
             device: DeviceSpec::Cpu,
-            pretrained: &[],
+            pretrained: Default::default(),
         })?;
         trainer.load_weights(&weights)?;
 
@@ -88,10 +81,6 @@ impl Predictor {
             has_prepared_features,
             fast: FastPredictor::new(&spec.model, &weights, output).map(Arc::new),
             output: output.clone(),
-            context: match (input, output) {
-                (InputShape::Bytes { context }, OutputShape::NextByte) => Some(*context as usize),
-                _ => None,
-            },
         })
     }
 
@@ -138,7 +127,7 @@ impl Predictor {
                     .collect())
             }
             OutputShape::Value { .. } => Ok(unstandardize(predictions, &self.output)),
-            OutputShape::NextByte => Err(TrainError::Batch {
+            OutputShape::NextByte | OutputShape::NextToken { .. } => Err(TrainError::Batch {
                 rows,
                 problem: "a language model continues texts and makes no predictions for rows"
                     .to_owned(),
@@ -146,45 +135,18 @@ impl Predictor {
         }
     }
 
-    /// Appends `count` bytes to each text, each time the most probable next one.
-    ///
-    /// - `prompts`: the last bytes of each text, padded to the model's context length. No text may
-    ///   be empty.
-    ///
-    /// # Errors
-    /// The model has another task.
-    pub fn next_bytes(
+    /// The raw outputs of a network, shape `[targets, outputs]`.
+    pub(super) fn outputs(
         &mut self,
-        prompts: &[i32],
-        count: usize,
-    ) -> Result<Vec<Vec<u8>>, TrainError> {
-        let (Some(context), AnyTrainer::Gradients(trainer)) = (self.context, &mut self.trainer)
-        else {
-            let problem = "only language models continue texts".to_owned();
-            return Err(TrainError::Batch { rows: 0, problem });
-        };
-        let mut all = Vec::with_capacity(prompts.len() / context);
-        for prompts in prompts.chunks(context * TOKENS_MAX.div_ceil(context)) {
-            let mut texts: Vec<Vec<i32>> = prompts
-                .chunks_exact(context)
-                .map(|text| {
-                    text.iter()
-                        .copied()
-                        .filter(|token| *token != i32::from(PAD))
-                        .collect()
-                })
-                .collect();
-            let starts: Vec<usize> = texts.iter().map(Vec::len).collect();
-            for _ in 0..count {
-                append_byte(trainer.as_mut(), &mut texts, context)?;
+        input: BatchInput,
+        rows: usize,
+    ) -> Result<Vec<f32>, TrainError> {
+        match &mut self.trainer {
+            AnyTrainer::Gradients(trainer) => trainer.outputs(input, rows),
+            AnyTrainer::Rounds(_) => {
+                Err(TrainError::Backend("trees have no raw outputs".to_owned()))
             }
-            let added = texts.into_iter().zip(starts);
-            all.extend(added.map(|(text, start)| {
-                let bytes = text.into_iter().skip(start);
-                bytes.map(|token| token.to_le_bytes()[0]).collect()
-            }));
         }
-        Ok(all)
     }
 
     /// A faster way to predict a few rows, which any thread can use. `None` if the model does not
@@ -229,28 +191,6 @@ impl Predictor {
             BatchTarget::Tokens(_) => Vec::new(),
         }
     }
-}
-
-/// Appends the most probable next byte to each text.
-fn append_byte(
-    trainer: &mut dyn GradientTrainer,
-    texts: &mut [Vec<i32>],
-    context: usize,
-) -> Result<(), TrainError> {
-    let input_length = |text: &Vec<i32>| text.len().min(context);
-    let mut tokens = Vec::with_capacity(texts.len() * context);
-    for text in &*texts {
-        tokens.extend(&text[text.len() - input_length(text)..]);
-        tokens.resize(tokens.len().next_multiple_of(context), PAD.into());
-    }
-    let outputs = trainer.outputs(BatchInput::Tokens(tokens), texts.len())?;
-    let (positions, _) = outputs.as_chunks::<{ VOCABULARY as usize }>();
-    for (row, text) in texts.iter_mut().enumerate() {
-        // The output at the last byte, without that for padding, which cannot be the next byte.
-        let logits = &positions[row * context + input_length(text) - 1][..PAD.into()];
-        text.push(i32::try_from(argmax(logits)).unwrap_or_default());
-    }
-    Ok(())
 }
 
 /// Replaces the input of a batch by its features.

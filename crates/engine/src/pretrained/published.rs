@@ -11,18 +11,18 @@ use safetensors::tensor::TensorView;
 use safetensors::{Dtype, SafeTensors};
 use serde_json::{Map, json};
 
-use super::{BODY, Body, ImageEncoder, Layers, Resnet, TextEncoder, with_body};
+use super::{BODY, Body, ImageEncoder, Layers, Resnet, TextEncoder, decoder, with_body};
 use crate::error::SavedError;
 use crate::numbers::random::Random;
 
-const PART: &str = "model.safetensors";
+pub(super) const PART: &str = "model.safetensors";
 /// The key for `tokenizer.json` in the metadata of an exported file.
 const TOKENIZER: &str = "tokenizer";
 /// The tensors of the head in a checkpoint.
 const HEAD: [&str; 2] = ["head.weight", "head.bias"];
 
 /// A tensor to be written: its type, its shape and its bytes.
-type Written<'a> = (Dtype, Vec<usize>, Cow<'a, [u8]>);
+pub(super) type Written<'a> = (Dtype, Vec<usize>, Cow<'a, [u8]>);
 
 /// The name of a tensor without what differs between files of one family. Those of models with a
 /// head have a prefix, and old ones have the names of TensorFlow.
@@ -89,7 +89,7 @@ fn permuted(tensor: &TensorView<'_>, axes: &[usize]) -> Vec<u8> {
     out.into_flattened()
 }
 
-fn open<'a>(part: &'static str, bytes: &'a [u8]) -> Result<SafeTensors<'a>, SavedError> {
+pub(super) fn open<'a>(part: &'static str, bytes: &'a [u8]) -> Result<SafeTensors<'a>, SavedError> {
     SafeTensors::deserialize(bytes).map_err(|error| SavedError::Format {
         part,
         problem: error.to_string(),
@@ -176,9 +176,7 @@ fn tensors_of<B: Body>(body: &B) -> Vec<(String, String, Vec<usize>)> {
 fn head_names(architecture: &Architecture) -> [&'static str; 2] {
     match architecture {
         Architecture::Resnet(_) => ["fc.weight", "fc.bias"],
-        Architecture::TransformersResnet(_) | Architecture::Bert(_) | Architecture::Encoder(_) => {
-            HEAD
-        }
+        _ => HEAD,
     }
 }
 
@@ -196,6 +194,9 @@ pub fn export(
     trained: &[u8],
     tokenizer: Option<&str>,
 ) -> Result<Vec<u8>, SavedError> {
+    if let Architecture::Decoder(sizes) = architecture {
+        return decoder::files::export(sizes, published, trained, tokenizer);
+    }
     let file = PublishedFile::open(published)?;
     let trained = open("weights", trained)?;
     let unchanged = file.0.values().map(|(name, tensor)| {
@@ -296,7 +297,10 @@ pub fn merge_shards(shards: &[Vec<u8>]) -> Result<Vec<u8>, (usize, String)> {
 
 /// A file like a published one, with random weights that keep the size of the values about the same
 /// from layer to layer.
-pub fn random_weights(architecture: &Architecture) -> Vec<u8> {
+///
+/// # Errors
+/// The network is a decoder.
+pub fn random_weights(architecture: &Architecture) -> Result<Vec<u8>, SavedError> {
     const LEVELS: usize = 1 << 16;
     let tensors = with_body!(architecture, |new| tensors_of(&new(&Device::flex())));
     let mut random = Random(1);
@@ -315,7 +319,7 @@ pub fn random_weights(architecture: &Architecture) -> Vec<u8> {
             .into_flattened();
         (name.as_str(), (Dtype::F32, shape, bytes.into()))
     });
-    write(written.collect(), None)
+    Ok(write(written.collect(), None))
 }
 
 /// The content of `tokenizer.json` in an exported file, if it has one.
@@ -326,7 +330,7 @@ pub fn tokenizer_of(exported: &[u8]) -> Option<String> {
 
 /// Equal tensors give equal bytes. The library would write the keys of the metadata in a random
 /// order.
-fn write(tensors: BTreeMap<&str, Written<'_>>, tokenizer: Option<&str>) -> Vec<u8> {
+pub(super) fn write(tensors: BTreeMap<&str, Written<'_>>, tokenizer: Option<&str>) -> Vec<u8> {
     // transformers refuses metadata without this.
     let mut metadata = json!({ "format": "pt" });
     if let Some(tokenizer) = tokenizer {

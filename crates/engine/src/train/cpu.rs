@@ -18,6 +18,7 @@ use crate::networks::module;
 use crate::networks::net::Net;
 use crate::numbers::blocks::{Block, SharedValues, ValuesMut};
 use crate::numbers::flat::{Entry, sum_of_squares, sum_of_squares_of_pieces};
+use crate::numbers::packing::passes;
 use crate::optimise::optimizer::Optimizer;
 use crate::train::codec;
 use crate::train::local::InnerTrainer;
@@ -244,15 +245,18 @@ impl<N: Net> GradientTrainer for CpuTrainer<N> {
         batch: Batch,
         _want_loss: bool,
     ) -> Result<(), TrainError> {
-        let rows = batch.rows;
-        self.add_last_pass()?;
-        let model_step = &mut self.model_step;
-        let accumulated = &mut self.accumulated;
-        let pass = model_step.backward(step, shard, batch, accumulated)?;
-        pass.output
-            .count(pass.terms, &model_step.info, accumulated)?;
-        self.last_pass = Some(pass.gradients);
-        self.add_statistics(pass.statistics, rows)
+        for batch in passes(batch) {
+            let rows = batch.rows;
+            self.add_last_pass()?;
+            let model_step = &mut self.model_step;
+            let accumulated = &mut self.accumulated;
+            let pass = model_step.backward(step, shard, batch, accumulated)?;
+            pass.output
+                .count(pass.terms, &model_step.info, accumulated)?;
+            self.last_pass = Some(pass.gradients);
+            self.add_statistics(pass.statistics, rows)?;
+        }
+        Ok(())
     }
 
     fn fused_pass(&self) -> Option<&dyn FusedPass> {

@@ -19,6 +19,7 @@ use crate::metrics::model_info::ModelInfo;
 use crate::networks::module;
 use crate::networks::net::{BODY, Net, NetInput, Pass};
 use crate::numbers::flat::Layout;
+use crate::numbers::packing::passes;
 use crate::numbers::random::hash;
 use crate::optimise::optimizer::Optimizer;
 use crate::optimise::schedule::learning_rate;
@@ -348,8 +349,39 @@ impl<N: Net> ModelStep<N> {
     pub fn predict(&self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
         let checked = self.info.loss_function.check(&batch.target, batch.rows);
         checked.map_err(batch_error(batch.rows))?;
-        let output = self.outputs(std::mem::take(&mut batch.input), batch.rows)?;
-        let target = Target::on(&output.device(), &batch.target);
+        let input = std::mem::take(&mut batch.input);
+        let BatchTarget::Tokens(targets) = &batch.target else {
+            return self.predict_pass(input, &batch.target, batch.rows);
+        };
+
+        let whole = Batch {
+            rows: batch.rows,
+            input,
+            target: batch.target.clone(),
+            ..Batch::default()
+        };
+        let mut log_p = Vec::new();
+        for pass in passes(whole) {
+            log_p.extend(self.predict_pass(pass.input, &pass.target, pass.rows)?);
+        }
+        // Each row has as many predictions as positions.
+        let mut log_p = log_p.into_iter();
+        let of_position = |target: &i32| if *target < 0 { None } else { log_p.next() };
+        Ok(targets
+            .iter()
+            .map(of_position)
+            .map(Option::unwrap_or_default)
+            .collect())
+    }
+
+    fn predict_pass(
+        &self,
+        input: BatchInput,
+        target: &BatchTarget,
+        rows: usize,
+    ) -> Result<Vec<f32>, TrainError> {
+        let output = self.outputs(input, rows)?;
+        let target = Target::on(&output.device(), target);
         self.info.loss_function.read_predictions(output, target)
     }
 
@@ -364,7 +396,8 @@ impl<N: Net> ModelStep<N> {
         if let InputShape::Bytes { context } = &self.input {
             rows_max = rows_max.min((ATTENTION_VALUES_MAX / (*context as usize).pow(2)).max(1));
         }
-        if rows > rows_max {
+        // The rows of a decoder are divided by their tokens instead.
+        if rows > rows_max && self.spec.model.decoder().is_none() {
             return self.outputs_in_parts(&input, rows, rows_max);
         }
         let device = self.device.clone().inner();

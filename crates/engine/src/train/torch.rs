@@ -209,7 +209,7 @@ fn read_predictions(
             floats(&log_p.gather(1, &ids(target).view([-1, 1]), false))
         }
     };
-    if !matches!(loss_function, LossFunction::NextByte { .. }) {
+    if !matches!(loss_function, LossFunction::NextToken { .. }) {
         predictions.append(&mut floats(output));
     }
     predictions

@@ -28,8 +28,8 @@ pub struct TrainerConfig<'a> {
     pub total_steps: u64,
     pub steps_per_epoch: u64,
     pub device: DeviceSpec,
-    /// The published weights, if the body of a pretrained model is trained. Otherwise empty.
-    pub pretrained: &'a [u8],
+    /// The published weights, if each step runs the body of a pretrained model. Otherwise empty.
+    pub pretrained: bytes::Bytes,
 }
 
 /// A trainer of any model. What all trainers can do is reached through `Deref`.

@@ -103,7 +103,7 @@ impl Case {
         toy.spec.train.precision = precision;
         let config = TrainerConfig {
             device,
-            pretrained: &self.published,
+            pretrained: self.published.clone().into(),
             ..toy.config()
         };
         let mut trainer = build_network(&config).unwrap();
@@ -132,6 +132,7 @@ fn pretrained(architecture: Architecture) -> ModelSpec {
     ModelSpec::Pretrained(PretrainedSpec {
         name: "narrow".to_owned(),
         train: TrainedPart::All,
+        lora: Default::default(),
         dropout: 0.0,
         network: Some(Box::new(Network {
             source: None,

@@ -46,7 +46,7 @@ impl Toy {
             total_steps: 12,
             steps_per_epoch: 4,
             device: DeviceSpec::Cpu,
-            pretrained: &[],
+            pretrained: Default::default(),
         }
     }
 
@@ -94,7 +94,7 @@ impl Toy {
             OutputShape::Value { .. } => {
                 BatchTarget::Values(rows.iter().map(|row| row[0] - 0.5 * row[1]).collect())
             }
-            OutputShape::NextByte => {
+            OutputShape::NextByte | OutputShape::NextToken { .. } => {
                 BatchTarget::Tokens(rows.iter().flatten().map(|v| token(-*v)).collect())
             }
         };
@@ -142,7 +142,7 @@ pub fn toy(model: ModelSpec, input: InputShape, output: OutputShape, rows: usize
     let task = match output {
         OutputShape::Classes { .. } => Task::Classification,
         OutputShape::Value { .. } => Task::Regression,
-        OutputShape::NextByte => Task::LanguageModel,
+        OutputShape::NextByte | OutputShape::NextToken { .. } => Task::LanguageModel,
     };
     Toy {
         spec: spec(model, task),

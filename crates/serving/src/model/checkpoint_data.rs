@@ -290,7 +290,7 @@ pub fn check_not_input(to: &Path) -> Result<(), Error> {
 }
 
 /// A temporary folder from which files can be moved to a path.
-fn folder_beside(to: &Path) -> Result<TempDir, Error> {
+pub(super) fn folder_beside(to: &Path) -> Result<TempDir, Error> {
     if to.is_dir() {
         let text = format!("{} already exists", to.display());
         return Err(Error::invalid(text).hint("name a new folder or file"));

@@ -254,14 +254,16 @@ impl TrainedModel {
             output.clone(),
             self.data()?.as_ref(),
         );
-        if let [Encoding::Tokens { context, .. }] = columns.encodings[..] {
+        if let [Encoding::Tokens { context, .. }] = columns.encodings[..]
+            && !output.is_text()
+        {
             let json = tokenizer_of(&self.weights).unwrap_or_default();
             columns.tokenizer = Some(Tokenizer::new(json.as_bytes(), context)?);
         }
 
         if let Some(data) = self.data()? {
             columns.networks = networks::open(&data, &columns.encodings, &self.weights)
-                .map_err(|e| Error::failed(format!("{} cannot be used: {e}", self.name)))?;
+                .map_err(|e| self.unusable(e))?;
         }
 
         let written = self.spec()?.data.and_then(|data| data.reading.day_first);
@@ -289,7 +291,7 @@ impl TrainedModel {
     /// As there, or it is a language model.
     pub fn labelled_columns(&self) -> Result<ModelColumns, Error> {
         let columns = self.columns()?;
-        if columns.output == OutputShape::NextByte {
+        if columns.output.is_text() {
             let text = format!(
                 "{} is a language model, which can only continue texts",
                 self.name
@@ -364,7 +366,11 @@ impl TrainedModel {
             self.weights[..].into()
         };
         Predictor::open(&spec, &columns.input, &columns.output, &weights)
-            .map_err(|e| Error::failed(format!("{} cannot be used: {e}", self.name)))
+            .map_err(|e| self.unusable(e))
+    }
+
+    pub fn unusable(&self, why: impl std::fmt::Display) -> Error {
+        Error::failed(format!("{} cannot be used: {why}", self.name))
     }
 }
 
@@ -386,7 +392,7 @@ pub fn read_as_written(columns: &mut ModelColumns) {
 ///
 /// # Errors
 /// There is no such checkpoint, or it is damaged.
-pub(super) async fn fetch(
+pub async fn fetch(
     client: &Client,
     checkpoint: &str,
     best: bool,

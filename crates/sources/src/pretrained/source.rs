@@ -52,16 +52,21 @@ impl Source {
         Ok(Some((path, content)))
     }
 
+    /// The content of a file that many networks lack.
+    pub async fn read_optional(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
+        let path = self.find_optional(name).await?;
+        path.map(|path| read(&path, OTHER_BYTES_MAX)).transpose()
+    }
+
     /// The files in which the network describes itself.
     pub async fn configs(&self) -> Result<ConfigFiles, Error> {
         let mut files = ConfigFiles::default();
         while let Some(name) = files.next_needed() {
             check_name(&name)?;
-            let path = match self {
-                Source::Hub(snapshot) if name != CONFIG && name != PREPROCESSOR => {
-                    snapshot.optional_file(&name).await?
-                }
-                _ => self.find(&name).await?,
+            let path = if name == CONFIG || name == PREPROCESSOR {
+                self.find(&name).await?
+            } else {
+                self.find_optional(&name).await?
             };
             let values = path
                 .map(|path| read_json::<Value>(&name, &path))
@@ -122,6 +127,13 @@ impl Source {
         match self {
             Source::Folder(folder) => Ok(Some(folder.join(name)).filter(|path| path.is_file())),
             Source::Hub(snapshot) => snapshot.file(name).await,
+        }
+    }
+
+    async fn find_optional(&self, name: &str) -> Result<Option<PathBuf>, Error> {
+        match self {
+            Source::Folder(_) => self.find(name).await,
+            Source::Hub(snapshot) => snapshot.optional_file(name).await,
         }
     }
 

@@ -3,12 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{
-    Architecture, Bert, Embeddings, Encoder, Family, ImageEmbeddings, ImagePreprocessing,
-    Interpolation, Resizing, Resnet, TextEmbeddings, images, sentences,
+    Architecture, Bert, Embeddings, Encoder, Family, GENERATION_CONFIG, ImageEmbeddings,
+    ImagePreprocessing, Interpolation, Resizing, Resnet, TOKENIZER_CONFIG, TextEmbeddings, decoder,
+    images, sentences,
 };
 use crate::excerpt;
 
@@ -54,10 +56,35 @@ impl ConfigFiles {
             (Some("resnet"), _) | (_, Some(Family::Vit | Family::Dinov2)) => {
                 needed.push(images::PREPROCESSOR.to_owned())
             }
-            (_, Some(_)) => needed.extend(sentences::files(self)),
+            (_, Some(_)) => {
+                needed.extend(sentences::files(self));
+                needed.push(TOKENIZER_CONFIG.to_owned());
+            }
+            (Some(name), None) if decoder::FAMILIES.contains(&name) => {
+                needed.extend([TOKENIZER_CONFIG, GENERATION_CONFIG].map(str::to_owned));
+            }
             (_, None) => {}
         }
         needed.into_iter().find(|file| !self.0.contains_key(file))
+    }
+
+    /// Checks that transformers would get the tokens that this `tokenizer.json` gives.
+    ///
+    /// # Errors
+    /// The setting with which transformers overrides that file.
+    pub fn check_tokenizer(&self, json: &[u8]) -> Result<(), String> {
+        #[derive(Deserialize)]
+        struct Tokenizer {
+            normalizer: Value,
+        }
+        let tokenizer = serde_json::from_slice(json).map(|file: Tokenizer| file.normalizer);
+        let normalizer = tokenizer.unwrap_or_default();
+        if normalizer["type"] != "BertNormalizer" {
+            return Ok(());
+        }
+        self.file(TOKENIZER_CONFIG)
+            .expect("do_lower_case", normalizer["lowercase"].clone())
+            .map_err(|setting| format!("{setting}, unlike tokenizer.json"))
     }
 
     /// The layers that the network applies after its pooling, and that the head replaces.
@@ -72,6 +99,9 @@ impl ConfigFiles {
         let architecture = match (config.values["architecture"].as_str(), self.model_type()) {
             (Some(name), _) => Architecture::Resnet(timm_resnet(name, config)?),
             (None, Some("resnet")) => Architecture::TransformersResnet(self.transformers_resnet()?),
+            (None, Some(name)) if decoder::FAMILIES.contains(&name) => {
+                Architecture::Decoder(decoder::read(name, config)?)
+            }
             (None, Some(name)) => match family_of(name) {
                 Some(family) => simplest_form(self.encoder(family)?),
                 None => return Err(format!("it is transformers' {}", excerpt(name))),
@@ -161,6 +191,8 @@ impl ConfigFiles {
 
     fn tokens(&self, family: Family) -> Result<TextEmbeddings, String> {
         let config = self.file(CONFIG);
+        self.file(TOKENIZER_CONFIG)
+            .expect("truncation_side", "right")?;
         let sentences = sentences::read(self)?;
         Ok(TextEmbeddings {
             vocabulary: config.get("vocab_size", None)?,

@@ -52,7 +52,7 @@ fn of_program(program: &Program) -> impl Iterator<Item = BlobRef> {
 #[rustfmt::skip]
 fn of_model(model: &ModelSpec) -> Vec<BlobRef> {
     match model {
-        ModelSpec::Pretrained(PretrainedSpec { network, name: _, train: _, dropout: _ }) => {
+        ModelSpec::Pretrained(PretrainedSpec { network, name: _, train: _, dropout: _, lora: _ }) => {
             network.iter().flat_map(|network| network.blobs()).collect()
         }
         ModelSpec::Linear

@@ -92,6 +92,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
         }
     }
 
+    super::language_model::set_defaults(root, &mut spec);
     complete(root, &mut spec, sink);
     super::warm_start::complete(root, &mut spec);
     if no_data && model.is_some() {
@@ -190,6 +191,7 @@ fn word(node: &Node) -> Option<String> {
 /// Possible kinds of a group: the one in the text or the default, and those that are searched.
 /// `None` if the one in the text is invalid.
 pub(super) fn kinds_of(root: &Node, group: &str) -> Option<Vec<String>> {
+    let group = field::group_with_kind(group);
     let path = format!("{group}.kind");
     let field = field::at(&path).next()?;
     let FieldType::Choice { words, .. } = field.ty else {

@@ -107,7 +107,16 @@ impl Field {
 
     /// The path without its last part.
     pub(super) fn group(&self) -> &'static str {
-        self.path.rsplit_once('.').map_or("", |(group, _)| group)
+        group_with_kind(self.path.rsplit_once('.').map_or("", |(group, _)| group))
+    }
+}
+
+/// The group whose `kind` decides whether the fields of this group exist.
+pub(super) fn group_with_kind(group: &str) -> &str {
+    if group.starts_with("model.") {
+        "model"
+    } else {
+        group
     }
 }
 

@@ -27,6 +27,7 @@ mod fixed;
 mod gpu_share;
 pub(crate) mod input_versions;
 mod kind;
+pub mod language_model;
 mod layers;
 mod limits;
 mod locate;
@@ -167,7 +168,7 @@ pub enum Trials {
 pub enum Task {
     Classification,
     Regression,
-    /// Predicts the next byte of a text.
+    /// Predicts the next byte of a text or, with a pretrained model, the next token.
     LanguageModel,
 }
 

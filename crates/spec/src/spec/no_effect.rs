@@ -104,7 +104,7 @@ impl Spec {
             ),
         };
         let is_noop = matches!(self.model, ModelSpec::Noop { .. });
-        let is_split_at_random = self.task != Some(Task::LanguageModel)
+        let is_split_at_random = !self.joins_texts()
             && self
                 .data
                 .iter()

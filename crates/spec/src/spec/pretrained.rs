@@ -3,13 +3,15 @@
 use serde::{Deserialize, Serialize};
 
 use super::clash::Clash;
-use super::{Augment, EngineSpec, ModelInput, ModelSpec, Spec, Task};
+use super::language_model::{self, Lora};
+use super::{Augment, EngineSpec, ModelInput, ModelSpec, Spec};
 use crate::network::{Network, NetworkInput};
 
 /// The default of `optimizer.body_lr`, as a share of `optimizer.lr`.
 const BODY_LR_SHARE: f64 = 0.1;
 
-/// A pretrained network, the body, with a new linear layer on top of it, the head.
+/// A pretrained network, the body, with a new linear layer on top of it, the head. A language model
+/// has no such head.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PretrainedSpec {
     /// As written: a folder, or `name[@revision]` at the hub. After submission `name@revision`.
@@ -17,6 +19,8 @@ pub struct PretrainedSpec {
     pub train: TrainedPart,
     /// Before the head.
     pub dropout: f64,
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub lora: Lora,
     /// Set by the command that submits the spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<Box<Network>>,
@@ -28,6 +32,7 @@ pub enum TrainedPart {
     #[default]
     Head,
     All,
+    Lora,
 }
 
 impl PretrainedSpec {
@@ -83,7 +88,7 @@ impl ModelSpec {
         matches!(self, ModelSpec::Pretrained(model) if model.train == TrainedPart::Head)
     }
 
-    /// Whether the body of a pretrained model is trained as well.
+    /// Whether each step runs the body of a pretrained model, to train it or its adapters.
     pub fn trains_body(&self) -> bool {
         self.is_pretrained() && !self.is_head()
     }
@@ -97,18 +102,19 @@ impl Spec {
             .body_lr
             .map(|lr| lr / optimizer.lr)
             .unwrap_or(BODY_LR_SHARE);
-        self.model.trains_body().then_some(share)
+        (self.model.trains_body() && !self.tunes_language_model()).then_some(share)
     }
 }
 
 /// Reports settings that the model does not support, or that would have no effect.
 pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
+    language_model::find_clashes(spec, found);
     let mut refuse = |paths: &[&'static str], is_set: bool, message: &str| {
         found.extend(is_set.then(|| Clash::new(paths, message)));
     };
     refuse(
         &["optimizer.body_lr", "model.train", "model.kind"],
-        spec.optimizer.body_lr.is_some() && !spec.model.trains_body(),
+        spec.optimizer.body_lr.is_some() && spec.body_lr_share().is_none(),
         "only has an effect on a pretrained model with train: all; remove it",
     );
 
@@ -125,11 +131,6 @@ pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
         &["model.network"],
         (model.network.as_ref()).is_some_and(|network| !network.architecture.has_valid_sizes()),
         "has sizes that no network can have; remove it",
-    );
-    refuse(
-        &["model.kind", "task"],
-        spec.task == Some(Task::LanguageModel),
-        "pretrained cannot be a language model; use transformer",
     );
 
     refuse(

@@ -79,7 +79,7 @@ impl Spec {
     /// Whether bonfire draws the validation rows, and so may choose others.
     pub fn has_random_split(&self) -> bool {
         let is_random = |data: &DataSpec| data.split.by == SplitBy::Row && data.valid.is_none();
-        self.task != Some(Task::LanguageModel) && self.data.iter().any(is_random)
+        !self.joins_texts() && self.data.iter().any(is_random)
     }
 
     /// Uses all rows for training. The model gets the same columns as before.

@@ -121,7 +121,7 @@ pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
     let join_only = data.join_only_columns().map(|name| literal(name));
     let dropped: Vec<String> = join_only.filter(|name| !data.drop.contains(name)).collect();
     data.drop.extend(dropped);
-    complete_input(&spec.model, data, columns);
+    complete_input(&spec.model, spec.task, data, columns);
     match spec.model.input() {
         ModelInput::Numbers => {
             drop_unusable(data, columns, rows, many_categories);

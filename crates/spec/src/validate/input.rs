@@ -4,6 +4,7 @@ use super::Rows;
 use super::columns::Checker;
 use crate::dataset::Column;
 use crate::network::NetworkInput;
+use crate::spec::language_model::{MESSAGES, answer_column};
 use crate::spec::{
     Augment, ColumnKind, DataSpec, ImageColumn, Missing, ModelInput, ModelSpec, Task, TextColumn,
 };
@@ -14,7 +15,25 @@ const IMAGE_SIZE: u32 = 64;
 const TOKENS_MIN: u32 = 3;
 
 /// Sets the column with the images or the texts of a model, if the dataset has only one.
-pub(super) fn complete_input(model: &ModelSpec, data: &mut DataSpec, columns: &[Column]) {
+pub(super) fn complete_input(
+    model: &ModelSpec,
+    task: Option<Task>,
+    data: &mut DataSpec,
+    columns: &[Column],
+) {
+    if let (ModelSpec::Pretrained(_), Some(Task::LanguageModel), Some(text)) =
+        (model, task, &mut data.text)
+    {
+        let names = columns.iter().map(|column| column.name.as_str());
+        let names: Vec<&str> = names
+            .filter(|name| !data.drop.iter().any(|dropped| dropped == name))
+            .collect();
+        if let (MESSAGES, Some(name)) = (text.column.as_str(), answer_column(&names)) {
+            name.clone_into(&mut text.column);
+        }
+        return;
+    }
+
     let only = |kind: ColumnKind| {
         let is_used = |column: &&Column| column.kind == kind && !data.drop.contains(&column.name);
         let mut used = columns.iter().filter(is_used);
@@ -164,6 +183,14 @@ impl Checker<'_> {
         rows: Rows,
     ) {
         const PATH: &str = "data.text.column";
+        let reads_examples = model.is_pretrained() && task == Task::LanguageModel;
+        if reads_examples
+            && text.column == MESSAGES
+            && self.columns.iter().all(|column| column.name != MESSAGES)
+        {
+            let message = "a language model reads the column messages, the columns prompt and completion, or plain text; rename your columns, or name the one with the text here";
+            return self.push(PATH, message);
+        }
         let Some(column) = self.find(PATH, &text.column) else {
             return;
         };
@@ -172,6 +199,9 @@ impl Checker<'_> {
             self.push(PATH, format!("{:?} is {kind}, not text", column.name));
         }
         self.check_missing(PATH, data, &column);
+        if reads_examples {
+            return;
+        }
         if let Some(NetworkInput::Text { positions, .. }) =
             model.network().map(|network| network.architecture.input())
             && !(TOKENS_MIN..=positions).contains(&text.context)

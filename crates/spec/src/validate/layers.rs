@@ -56,5 +56,6 @@ pub fn outputs_of(output: &OutputShape) -> u64 {
         OutputShape::Classes { names, .. } => names.len() as u64,
         OutputShape::Value { .. } => 1,
         OutputShape::NextByte => VOCABULARY.into(),
+        OutputShape::NextToken { vocabulary, .. } => (*vocabulary).into(),
     }
 }

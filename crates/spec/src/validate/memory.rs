@@ -7,6 +7,8 @@ use super::complete;
 use super::cost::{random_trials, weights};
 use super::layers::expected_shape;
 use crate::dataset::{Column, InputShape};
+use crate::network::Decoder;
+use crate::spec::language_model::PASS_TOKENS;
 use crate::spec::{OptimizerKind, Precision, Problem, Spec};
 
 /// The bytes of an f32.
@@ -34,7 +36,7 @@ pub struct Memory {
 }
 
 /// The memory of the smallest and of the largest among some random trials. `None` for programs,
-/// trees, custom models, and pretrained ones on the CPU.
+/// trees, custom models, and pretrained encoders on the CPU.
 pub fn memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<(Memory, Memory)> {
     if spec.allows_any_names() {
         return None;
@@ -42,7 +44,9 @@ pub fn memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<(Memory, Mem
     let trials = random_trials(&complete(spec, columns, rows));
     let of_trial = |trial: &Spec| {
         let (input, outputs) = expected_shape(trial.data.as_ref()?, trial.task?, columns);
-        if trial.model.is_pretrained() {
+        if let Some(decoder) = trial.model.decoder() {
+            estimate_decoder(trial, decoder)
+        } else if trial.model.is_pretrained() {
             estimate_pretrained(trial, outputs)
         } else {
             estimate(trial, &input, outputs)
@@ -129,6 +133,39 @@ fn estimate_pretrained(spec: &Spec, outputs: u64) -> Option<Memory> {
     Some(Memory {
         bytes_min: (copies_min * parameters * VALUE_BYTES) as u64,
         bytes_expected: (GPU_PROCESS_BYTES + tensors) as u64,
+        parameters: parameters as u64,
+    })
+}
+
+/// For examples that fit into a pass of [`PASS_TOKENS`] tokens.
+fn estimate_decoder(spec: &Spec, decoder: &Decoder) -> Option<Memory> {
+    let dense = decoder.dense_layers();
+    let layers = f64::from(decoder.layers);
+    let of_dense = |size: fn(u64, u64) -> u64| {
+        let sizes = dense
+            .iter()
+            .map(|(_, inputs, outputs)| size(*inputs, *outputs) as f64);
+        layers * sizes.sum::<f64>()
+    };
+    let sides = of_dense(|inputs, outputs| inputs + outputs);
+    let vocabulary = f64::from(decoder.vocabulary);
+    let tables = if decoder.is_tied { 1.0 } else { 2.0 };
+    let parameters = match spec.model.lora() {
+        Some(lora) => f64::from(lora.rank) * sides,
+        None => {
+            of_dense(|inputs, outputs| inputs * outputs)
+                + tables * vocabulary * f64::from(decoder.width)
+        }
+    };
+
+    // The backward pass keeps about each input and output of a dense layer once.
+    let of_pass = PASS_TOKENS as f64 * (sides + OUTPUT_COPIES * vocabulary);
+    let published = spec.model.network()?.weights.bytes as f64;
+    let state = 1.0 + states(spec);
+    let values = (state + gradients(spec) + 1.0) * parameters + of_pass;
+    Some(Memory {
+        bytes_min: (published + (state + 1.0) * parameters * VALUE_BYTES) as u64,
+        bytes_expected: (PROCESS_BYTES + published + values * VALUE_BYTES) as u64,
         parameters: parameters as u64,
     })
 }

@@ -6,6 +6,7 @@ use super::columns::feature_columns;
 use crate::dataset::Column;
 use crate::excerpt;
 use crate::glob::Patterns;
+use crate::spec::language_model::context_column;
 use crate::spec::{ColumnKind, Spec};
 
 /// Maximum number of columns that a note names.
@@ -36,7 +37,12 @@ pub fn unused_notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String>
 
     let listed = Patterns::new(&written.features);
     let dropped = Patterns::new(&written.drop);
+    let context = data
+        .text
+        .as_ref()
+        .and_then(|text| context_column(&text.column));
     let why = |name: &str| match input {
+        _ if spec.tunes_language_model() && context == Some(name) => None,
         _ if dropped.matches(name) => Some("is in data.drop".to_owned()),
         Some((key, only)) if listed.matches(name) => Some(format!(
             "is in data.features, which has no effect beside {key}; the model reads only {only:?}"

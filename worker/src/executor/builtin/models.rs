@@ -80,7 +80,7 @@ impl Models {
                 total_steps: batches.saturating_mul(spec.budget()),
                 steps_per_epoch: batches,
                 device: device.clone(),
-                pretrained: &pretrained,
+                pretrained,
             });
 
             let steps = data.steps_per_epoch();
@@ -476,12 +476,13 @@ impl Model {
     }
 }
 
-/// The weights of a pretrained model. Empty for other models.
-fn read_pretrained_weights(data: &LocalData) -> Result<Vec<u8>, AttemptEnd> {
+/// The weights of a pretrained model, in memory that all executors share. Empty for other models.
+fn read_pretrained_weights(data: &LocalData) -> Result<bytes::Bytes, AttemptEnd> {
     let Some(path) = &data.pretrained else {
-        return Ok(Vec::new());
+        return Ok(bytes::Bytes::new());
     };
-    std::fs::read(path).map_err(|e| {
+    let map = std::fs::File::open(path).and_then(|file| bonfire_data::map_blob(&file));
+    map.map(bytes::Bytes::from_owner).map_err(|e| {
         failed(
             Failure::Io,
             format!("cannot read the pretrained weights: {e}"),

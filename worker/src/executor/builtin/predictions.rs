@@ -29,7 +29,7 @@ impl<'a> Predictions<'a> {
     pub fn new(trial: &'a Trial<'a>, data: &'a ModelData, per_row: usize) -> Predictions<'a> {
         let manifest = &data.manifest;
         let targets = match (&manifest.output, &manifest.input) {
-            (OutputShape::NextByte, InputShape::Bytes { context }) => *context as usize,
+            (output, InputShape::Bytes { context }) if output.is_text() => *context as usize,
             _ => 1,
         };
         Predictions {
@@ -97,7 +97,7 @@ fn decode_targets(output: &OutputShape, values: Vec<f32>) -> Target {
     let ids = |values: Vec<f32>| values.into_iter().map(|id| id as i32).collect::<Vec<_>>();
     match output {
         OutputShape::Classes { .. } => Target::Classes(ids(values)),
-        OutputShape::NextByte => Target::Tokens(ids(values)),
+        OutputShape::NextByte | OutputShape::NextToken { .. } => Target::Tokens(ids(values)),
         OutputShape::Value { .. } => Target::Values(values),
     }
 }

@@ -123,7 +123,7 @@ impl SpeedTest {
         ))?;
         spec.train.precision = self.precision;
 
-        let weights = random_weights(&architecture);
+        let weights = random_weights(&architecture)?;
         if let ModelSpec::Pretrained(model) = &mut spec.model {
             model.network = Some(Box::new(Network {
                 source: None,
@@ -145,7 +145,7 @@ impl SpeedTest {
             total_steps: u32::MAX.into(),
             steps_per_epoch: u32::MAX.into(),
             device: self.device.clone(),
-            pretrained: &weights,
+            pretrained: weights.into(),
         })
     }
 }

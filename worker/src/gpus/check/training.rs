@@ -101,7 +101,7 @@ impl CheckTraining {
             total_steps: STEPS,
             steps_per_epoch: STEPS,
             device: self.device.clone(),
-            pretrained: &[],
+            pretrained: Default::default(),
         })
     }
 }

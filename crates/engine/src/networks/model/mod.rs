@@ -8,7 +8,7 @@ mod transformer;
 
 pub(crate) use cnn::CnnConfig;
 pub(crate) use mlp::MlpConfig;
-pub(crate) use transformer::{TransformerConfig, TransformerRole};
+pub(crate) use transformer::{Transformer, TransformerConfig, TransformerRole};
 
 use bonfire_spec::spec::Activation;
 use burn::tensor::Tensor;

@@ -3,7 +3,9 @@
 
 use bonfire_spec::dataset::{PAD, VOCABULARY};
 use burn::module::{Initializer, Module};
-use burn::nn::transformer::{TransformerEncoder, TransformerEncoderConfig};
+use burn::nn::transformer::{
+    TransformerEncoder, TransformerEncoderConfig, TransformerEncoderLayer,
+};
 use burn::nn::{
     Dropout, DropoutConfig, Embedding, EmbeddingConfig, LayerNorm, LayerNormConfig, Linear,
     LinearConfig,
@@ -12,10 +14,11 @@ use burn::tensor::{Device, FloatDType, Int, Tensor, TensorData};
 
 use super::norm::layer_norm;
 use crate::kernels::{
-    Mask, add, byte_embedding, cast, dropout, gelu, has_kernels, linear, plain_attention,
-    self_attention,
+    Heads, KeptKeys, Mask, add, byte_embedding, cast, dropout, gelu, has_kernels, linear,
+    packed_attention, plain_attention, select_rows, self_attention,
 };
 use crate::networks::net::{Net, Pass};
+use crate::numbers::packing::Packed;
 
 /// Sizes of a [`Transformer`].
 #[derive(Clone, Debug)]
@@ -105,13 +108,48 @@ impl Transformer {
                 None => self_attention(&layer.mha, normed, mask),
             };
             x = add(x, cast(dropout(&layer.dropout, attended), FloatDType::F32));
-            let dense = &layer.pwff;
-            let wide = linear(&dense.linear_inner, layer_norm(&layer.norm_1, x.clone()));
-            let narrow = linear(&dense.linear_outer, dropout(&dense.dropout, gelu(wide)));
-            x = add(x, cast(dropout(&layer.dropout, narrow), FloatDType::F32));
+            x = feed_forward(layer, x);
         }
         x
     }
+}
+
+impl Transformer {
+    /// The outputs of a decoder for [`Packed::outputs`], on the CPU.
+    ///
+    /// - `kept`: the keys of earlier passes, for each layer. Gets those of this pass.
+    pub fn logits(&self, input: &Packed, kept: &mut Vec<KeptKeys>) -> Tensor<2> {
+        kept.resize(self.encoder.layers.len(), KeptKeys::default());
+        let bytes = select_rows(self.tokens.weight.val(), &input.tokens);
+        let mut x = add(
+            bytes,
+            select_rows(self.positions.weight.val(), &input.positions),
+        );
+        for (layer, kept) in self.encoder.layers.iter().zip(kept) {
+            let mha = &layer.mha;
+            let heads = Heads {
+                of_queries: mha.n_heads,
+                of_keys: mha.n_heads,
+                width: mha.d_k,
+                window: usize::MAX,
+            };
+            let normed = layer_norm(&layer.norm_2, x.clone());
+            let tensors =
+                [&mha.query, &mha.key, &mha.value].map(|dense| linear(dense, normed.clone()));
+            let attended = packed_attention(tensors, heads, &input.spans, Some(kept));
+            x = feed_forward(layer, add(x, linear(&mha.output, attended)));
+        }
+        let x = select_rows(x, &input.outputs);
+        linear(&self.output, layer_norm(&self.norm, x))
+    }
+}
+
+/// Adds the second half of a layer to `x`.
+fn feed_forward<const D: usize>(layer: &TransformerEncoderLayer, x: Tensor<D>) -> Tensor<D> {
+    let dense = &layer.pwff;
+    let wide = linear(&dense.linear_inner, layer_norm(&layer.norm_1, x.clone()));
+    let narrow = linear(&dense.linear_outer, dropout(&dense.dropout, gelu(wide)));
+    add(x, cast(dropout(&layer.dropout, narrow), FloatDType::F32))
 }
 
 impl Net for Transformer {

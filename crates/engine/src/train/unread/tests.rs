@@ -22,7 +22,10 @@ fn models() -> Vec<ModelInfo> {
         ..ModelInfo::without_tensors(classes.clone())
     };
     let value = LossFunction::Value { std: 2.0 };
-    let text = LossFunction::NextByte { context: 2 };
+    let text = LossFunction::NextToken {
+        context: 2,
+        vocabulary: 257,
+    };
     let built_in = [classes, value, text].map(ModelInfo::without_tensors);
     built_in.into_iter().chain([with_custom_metric]).collect()
 }
@@ -36,7 +39,7 @@ fn pass(model: &ModelInfo, number: usize, has_custom_loss: bool) -> PassOutput {
     let batch_target = match function {
         LossFunction::Classes { .. } => BatchTarget::Classes(ids.collect()),
         LossFunction::Value { .. } => BatchTarget::Values(ids.map(|id| id as f32).collect()),
-        LossFunction::NextByte { .. } => BatchTarget::Tokens(ids.collect()),
+        LossFunction::NextToken { .. } => BatchTarget::Tokens(ids.collect()),
     };
     let weighted_rows = if model.counts_outputs() { targets } else { 0 };
     let shape = [targets, function.outputs()];

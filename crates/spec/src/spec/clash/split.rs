@@ -51,8 +51,7 @@ pub(super) fn find(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
         if task == Task::LanguageModel {
             push(
                 &[FOLDS, "task"],
-                "is not supported for language models, whose text is split in order; remove it"
-                    .into(),
+                "is not supported for language models; remove it".into(),
             );
         }
     }
@@ -72,7 +71,7 @@ pub(super) fn find(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
         (SplitBy::Row, None) => {}
         (by, _) if task == Task::LanguageModel => {
             let message = format!(
-                "{} is not supported for language models, whose text is split in order; remove it",
+                "{} is not supported for language models; remove it",
                 by.name()
             );
             push(&[BY, "task"], message);

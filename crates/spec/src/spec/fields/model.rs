@@ -29,12 +29,12 @@ macro_rules! of_trees {
 
 /// A setting of pretrained models.
 macro_rules! of_pretrained {
-    ($setting:ident, $ty:expr, $doc:literal) => {
+    ($($setting:ident).+, $ty:expr, $doc:literal) => {
         Field::new(
-            concat!("model.", stringify!($setting)),
+            concat!("model", $(".", stringify!($setting)),+),
             $ty,
             $doc,
-            accessors!(Spec { model: ModelSpec::Pretrained(model), .. } => model.$setting),
+            accessors!(Spec { model: ModelSpec::Pretrained(model), .. } => model.$($setting).+),
         )
         .for_kinds(&["pretrained"])
     };
@@ -55,6 +55,23 @@ const ENCODER: FieldType = FieldType::Record(&[
     ("text", VALUES),
     ("image", VALUES),
 ]);
+const DECODER: FieldType = FieldType::Record(&[
+    ("layers", FieldType::Any),
+    ("heads", FieldType::Any),
+    ("key_heads", FieldType::Any),
+    ("head_width", FieldType::Any),
+    ("width", FieldType::Any),
+    ("inner_width", FieldType::Any),
+    ("vocabulary", FieldType::Any),
+    ("positions", FieldType::Any),
+    ("epsilon", FieldType::Any),
+    ("theta", FieldType::Any),
+    ("stretch", VALUES),
+    ("window", FieldType::Any),
+    ("has_biases", FieldType::Any),
+    ("has_head_norms", FieldType::Any),
+    ("is_tied", FieldType::Any),
+]);
 pub(super) const NETWORK: FieldType = FieldType::Record(&[
     ("source", FieldType::Text),
     ("license", FieldType::Text),
@@ -65,6 +82,7 @@ pub(super) const NETWORK: FieldType = FieldType::Record(&[
     ("transformers_resnet", VALUES),
     ("bert", VALUES),
     ("encoder", ENCODER),
+    ("decoder", DECODER),
 ]);
 
 const SOURCE: FieldType = FieldType::Record(&[
@@ -84,7 +102,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
             words: &["trees", "linear", "mlp", "cnn", "transformer", "pretrained", "custom", "noop"],
             unsupported: &["torchscript", "command"],
         },
-        "model type; trees are gradient-boosted; pretrained is a published network with a new last layer; a search can compare trees, mlp and linear; noop is a dummy model without data, for testing a fleet",
+        "model type; trees are gradient-boosted; pretrained is a published network with a new last layer, or a published language model; a search can compare trees, mlp and linear; noop is a dummy model without data, for testing a fleet",
         |s| get(&s.model.kind()),
         |s, v| {
             let model = v.as_str().and_then(ModelSpec::of_kind);
@@ -237,7 +255,10 @@ pub(in super::super) const FIELDS: &[Field] = &[
     of_trees!(row_share, FieldType::above(0.0, 1.0), "share of the rows that each round draws at random"),
     of_trees!(column_share, FieldType::above(0.0, 1.0), "share of the features that each tree draws at random"),
     of_pretrained!(name, FieldType::Text, "a model of the Hugging Face Hub as NAME or NAME@REVISION, or a folder relative to this file; see pretrained.md"),
-    of_pretrained!(train, FieldType::choice(&["head", "all"]), "what is trained: only the new last layer, or also the network"),
+    of_pretrained!(train, FieldType::choice(&["head", "all", "lora"]), "what is trained: only the new last layer, or also the network; of a language model, by default only adapters (lora)"),
+    of_pretrained!(lora.rank, FieldType::int(1, 1_024), "rank of the adapters of a language model").searchable(),
+    of_pretrained!(lora.alpha, FieldType::above(0.0, 1e6), "the output of an adapter is multiplied by alpha / rank").searchable(),
+    of_pretrained!(lora.dropout, FieldType::below(0.0, 1.0), "dropout probability before each adapter").searchable(),
     of_pretrained!(dropout, FieldType::below(0.0, 1.0), "dropout probability before the last layer").searchable(),
     of_pretrained!(network, NETWORK, "the files, sizes and licence of the network; set when the spec is submitted, which replaces what the spec says"),
     Field::new(

@@ -39,6 +39,7 @@ impl Body {
             }
             Architecture::Bert(bert) => encoder(&bert.into(), size, product_bytes),
             Architecture::Encoder(sizes) => encoder(sizes, size, product_bytes),
+            Architecture::Decoder(_) => return None,
         })
     }
 }

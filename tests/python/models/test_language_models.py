@@ -1,0 +1,211 @@
+"""Pretrained language models, with tiny random ones. transformers and PEFT are the judges."""
+
+import json
+import random
+import shutil
+import subprocess
+from pathlib import Path
+
+import pyarrow
+import pyarrow.parquet
+import pytest
+
+from model_folder import Folder
+from support.fleet import fleet
+from support.needs import torch_python
+
+FAMILIES = ["llama", "mistral", "qwen2", "qwen3"]
+SPEC = {
+    "kind": "sweep",
+    "version": 1,
+    "name": "tuned",
+    "task": "language_model",
+    "data": {"dataset": "chats.jsonl", "valid": "valid.jsonl"},
+    "model": {"kind": "pretrained", "name": "./base"},
+}
+ONE_STEP_OF_SGD = {
+    "data": SPEC["data"] | {"batch": 64},
+    "optimizer": {"kind": "sgd", "lr": 1.0, "momentum": 0.0, "weight_decay": 0.0, "clip_norm": "none"},
+    "schedule": {"kind": "constant", "warmup": 0.0},
+    "train": {"epochs": 1},
+}
+
+
+def judge(*words):
+    script = Path(__file__).with_name("judges") / "decoders.py"
+    done = subprocess.run([torch_python(), "-P", script, *words], capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def chats(count, seed):
+    draw = random.Random(seed)
+
+    def message(role, words):
+        known = ["the", "colour", "of", "a", "whale", "is", "grey", "Größe", "鯨"]
+        return {"role": role, "content": " ".join(draw.choices(known, k=draw.randint(1, words)))}
+
+    def chat():
+        system = [{"role": "system", "content": "a whale is grey"}] * draw.randint(0, 1)
+        turns = [[message("user", 25), message("assistant", 6)] for _ in range(draw.randint(1, 2))]
+        tools = draw.choice([None, [{"name": "a<b", "parameters": {"é": [1, 2]}}]])
+        return {"messages": system + [one for turn in turns for one in turn], "tools": tools}
+
+    return [chat() for _ in range(count)]
+
+
+def write_rows(path, rows):
+    path.write_text("".join(json.dumps(row) + "\n" for row in rows))
+
+
+def fill(folder):
+    write_rows(folder / "chats.jsonl", chats(24, 1))
+    write_rows(folder / "valid.jsonl", chats(7, 2))
+    (folder / "s.yaml").write_text(json.dumps(SPEC))
+    return Folder(folder)
+
+
+@pytest.fixture(scope="module")
+def bases(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("decoders")
+    judge("write", folder)
+    return folder
+
+
+@pytest.fixture
+def here(bases, tmp_path):
+    shutil.copytree(bases / "llama/base", tmp_path / "base")
+    return fill(tmp_path)
+
+
+def edit(path, **changes):
+    path.write_text(json.dumps(json.loads(path.read_text()) | changes))
+
+
+def adapters(here):
+    shutil.rmtree(here.path / "adapters", ignore_errors=True)
+    here.run("checkpoint", "export", "last", "adapters", "--format", "peft")
+    return (here.path / "adapters/adapter_model.safetensors").read_bytes()
+
+
+def test_losses_gradients_and_answers_are_those_of_transformers(bases):
+    found = {}
+    for family in FAMILIES:
+        here = fill(bases / family)
+        edit(here.path / "s.yaml", **ONE_STEP_OF_SGD)
+        here.run("run", "s.yaml", "--set=model.train=all")
+        here.run("checkpoint", "export", "last", "whole", "--format", "transformers")
+        # In the first step, half of each adapter has no gradient.
+        for steps in (1, 2):
+            here.run("run", "s.yaml", f"--set=train.epochs={steps}", "--set=model.lora.rank=3")
+            here.run("checkpoint", "export", "last", f"step{steps}", "--format", "peft")
+        here.run("checkpoint", "export", "best", "merged", "--format", "transformers")
+        here.run("checkpoint", "export", "best", "own.safetensors")
+        predicted = here.json("predict", "own.safetensors", "valid.jsonl", "--tokens=12")["predictions"]
+        found[family] = here.json("evaluate", "best", "valid.jsonl") | {
+            "value": here.json("sweep", "show", "last")["best"]["value"],
+            "answers": [row["prediction"] for row in predicted],
+        }
+
+    for family, expected in json.loads(judge("judge", bases)).items():
+        own = found[family]
+        assert own["base"]["loss"] == pytest.approx(expected["base"], rel=1e-5), family
+        assert [own["value"], own["metrics"]["loss"]] == pytest.approx([expected["loss"]] * 2, rel=1e-5), family
+        assert own["answers"] == expected["answers"], family
+        assert max(expected["lora"], expected["all"]) < 1e-3, family
+
+
+def test_a_kill_and_a_second_worker_change_no_bit(here):
+    run = ["run", "s.yaml", "--set=train.virtual_shards=2", "--set=checkpoint.every=2 steps"]
+    run += ["--set=model.lora.dropout=0.1"]
+    here.kill_at(5, run, lambda: "@" in here.attempt("checkpoint", "list", "last").stdout)
+    here.run(*run, "--resume")
+    trial = here.json("trial", "show", "last")
+    assert trial["exact"] and trial["attempt_history"][-1]["from_step"] > 0
+    resumed = adapters(here)
+
+    (here.path / "bonfire-data").rename(here.path / "first")
+    with fleet(here.path / "bonfire-data", "--workers", "2"):
+        here.run(*run, "--set=resources.workers=2")
+        assert "2 workers train it" in here.run("trial", "logs", "last")
+        assert adapters(here) == resumed and here.json("trial", "show", "last")["value"] == trial["value"]
+        here.run(*run, "--set=model.lora.dropout=0")
+        assert adapters(here) != resumed
+
+
+def test_each_form_of_the_rows_gives_the_same_adapters(here):
+    pairs = [{"prompt": f"whale {number}", "completion": ["007", "NA", "1.50"][number % 3]} for number in range(12)]
+    as_chats = [
+        [{"role": "user", "content": pair["prompt"]}, {"role": "assistant", "content": pair["completion"]}]
+        for pair in pairs
+    ]
+    write_rows(here.path / "pairs.jsonl", pairs)
+    write_rows(here.path / "lists.jsonl", [{"prompt": chat[:1], "completion": chat[1:]} for chat in as_chats])
+    write_rows(here.path / "chats.jsonl", [{"messages": chat} for chat in as_chats])
+    pyarrow.parquet.write_table(pyarrow.table({"messages": as_chats}), here.path / "chats.parquet")
+
+    found = set()
+    for name in ["chats.jsonl", "chats.parquet", "pairs.jsonl", "lists.jsonl"]:
+        here.run("init", name)
+        spec = Path(name).with_suffix(".yaml")
+        here.run("run", spec, "--set=model.name=./base")
+        (here.path / spec).unlink()
+        found.add(adapters(here))
+    assert len(found) == 1
+
+
+def test_a_model_learns_to_answer_and_to_stop(here):
+    pairs = [{"prompt": "whale", "completion": "is grey"}, {"prompt": "colour", "completion": "Größe"}]
+    for name in ["chats.jsonl", "valid.jsonl"]:
+        write_rows(here.path / name, pairs)
+    assert "assistant\n«is grey<|end|>»" in here.run("validate", "s.yaml")
+    here.run("run", "s.yaml", "--set=model.train=all", "--set=optimizer.lr=0.01", "--set=train.epochs=40")
+    assert here.run("generate", "best", "colour") == "Größe\n"
+    assert here.json("generate", "best", "whale", "--tokens=1")["cut"]
+    evaluation = here.json("evaluate", "best", "valid.jsonl")
+    assert (evaluation["metrics"]["exact"], evaluation["base"]["exact"]) == (1, 0)
+
+    drawn = [here.run("generate", "best", "a", "--temperature=9", "--tokens=9", f"--seed={seed}") for seed in "112"]
+    assert drawn[0] == drawn[1] != drawn[2]
+    assert "has no adapters" in here.refusal("checkpoint", "export", "best", "none", "--format", "peft")
+
+
+def test_plain_text_is_divided_and_not_cut(here):
+    for name in ["chats.jsonl", "valid.jsonl"]:
+        write_rows(here.path / name, [{"text": "the whale is grey" + " whale" * 20}, {"text": ""}])
+    said = here.run("validate", "s.yaml", "--set=data.text.context=10")
+    assert "3 examples with 28 tokens, of which the model learns 25" in said and "<|begin|>«the whale" in said
+    here.run("run", "s.yaml", "--set=data.text.context=10")
+    assert here.json("generate", "best", "the", "--tokens=3")["tokens"] == 3
+
+
+@pytest.mark.parametrize(
+    ("row", "problem"),
+    [
+        ([{"role": "user", "content": "a"}], "no message with the role assistant"),
+        ([{"role": "user", "content": "a"}, {"role": "bot", "content": "b"}], 'message 2 has the role "bot"'),
+        ([{"from": "human", "value": "a"}], "message 1 has no role"),
+        ([{"role": "user", "content": "a " * 600}, {"role": "assistant", "content": "b"}], "reads only 512"),
+        (None, "the chat is missing"),
+    ],
+)
+def test_a_bad_row_is_named_with_its_line_before_any_training(here, row, problem):
+    write_rows(here.path / "valid.jsonl", [*chats(3, 2), {"messages": row}])
+    for command in ["validate", "run"]:
+        said = here.refusal(command, "s.yaml")
+        assert problem in said and "valid.jsonl" in said and "line 4" in said
+    assert "tuned-" not in here.attempt("sweep", "list").stdout
+
+
+def test_what_is_not_implemented_is_refused_by_name(here):
+    config = (here.path / "base/config.json").read_text()
+    for key, value in [("model_type", "gemma"), ("rope_scaling", {"rope_type": "yarn"}), ("hidden_act", "gelu")]:
+        edit(here.path / "base/config.json", **{key: value})
+        assert (value if key == "model_type" else key) in here.refusal("validate", "s.yaml")
+        (here.path / "base/config.json").write_text(config)
+    assert "resources.memory is" in here.refusal("run", "s.yaml", "--set=resources.memory=100KiB")
+
+    endless = "{% for a in range(99999) %}{% for b in range(99999) %}{% endfor %}{% endfor %}"
+    (here.path / "base/chat_template.jinja").write_text(endless)
+    write_rows(here.path / "chats.jsonl", chats(2, 1))
+    assert "ran out of fuel" in here.refusal("validate", "s.yaml")
