@@ -57,7 +57,9 @@ impl ColumnPlanner<'_> {
         }
 
         let are_lists = forced.is_none() && profile.kind() == ColumnKind::Image;
-        if self.options.keeps_texts(&name) && !are_lists && profile.lists == 0 {
+        // A prompt may be a list of messages. The arrays of a database are texts.
+        let are_messages = profile.lists > 0 && !self.options.lists.contains(&name);
+        if self.options.keeps_texts(&name) && !are_lists && !are_messages {
             return Ok(self.plan_texts(name, profile, forced));
         }
 
