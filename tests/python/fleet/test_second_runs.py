@@ -145,6 +145,15 @@ def test_in_a_copy_data_that_only_the_script_names_runs_it_again(project):
     assert project.sweep("--resume") != first
 
 
+@pytest.mark.parametrize(("content", "action"), [("", "continues"), ("rate: 2", "refuses")])
+def test_an_unfinished_sweep_continues_after_a_signal_but_not_after_new_settings(project, content, action):
+    signal = project.top / "go"
+    project.write({"fit.sh": f"echo 1 > last; sleep 1; test -e {signal}"}, "sh fit.sh", checkpoint={"files": "last"})
+    project.run(code=1)
+    signal.write_text(content)
+    assert project.plan()["action"] == action
+
+
 CHANGES = {
     "delete": "rm data/b.csv",
     "swap": "mv data old; mv other data",

@@ -6,6 +6,7 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use bonfire_domain::WallMs;
 use bonfire_domain::model::step_files::{FileRecord, path_in};
@@ -225,6 +226,9 @@ pub fn files(
         in_files.extend(matched.map(|name| path_in(folder, &name)));
     }
     in_files.retain(|path| !Path::new(path).ancestors().any(is_data_directory));
+    if !around.is_completed {
+        in_files.retain(|path| !is_new_signal(path, *ran.end()));
+    }
     let is_of_step = |path: &String| {
         let time = last_modified(path).0;
         around
@@ -272,6 +276,14 @@ fn touched_after(root: &str, time: WallMs) -> impl Iterator<Item = String> {
         .filter(move |path| last_modified(path) > time)
         .partition(|path| Path::new(path).is_file());
     files.into_iter().chain(folders)
+}
+
+/// Whether this is an empty file that was created after this time. Scripts wait for such files.
+fn is_new_signal(path: &str, time: WallMs) -> bool {
+    let time = UNIX_EPOCH + Duration::from_millis(time.0);
+    fs::metadata(path).is_ok_and(|entry| {
+        entry.is_file() && entry.len() == 0 && entry.created().is_ok_and(|created| created > time)
+    })
 }
 
 /// A file that was moved or copied with its old time counts as modified, and so does a new link.
