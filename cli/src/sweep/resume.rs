@@ -21,10 +21,11 @@ use bonfire_domain::spec::{Limits, Spec, SpecText};
 use bonfire_domain::view::SweepRow;
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::{Action, Change, ControlSweep};
+use bonfire_sources::pretrained::FolderNetworks;
 
 use self::mismatch::Mismatch;
 use crate::connect::Link;
-use crate::output::note;
+use crate::output::{REPORTER, note};
 use crate::sweep::foreground::Foreground;
 use crate::sweep::{edit, learning_rate, spec, validate};
 
@@ -348,7 +349,7 @@ async fn source_of(
 
 /// The sweeps whose rows were read from the same files. If there are none, those with the same
 /// rows. The files are compared first, because this release may read them differently than an
-/// earlier one. Validation rows must come from the same files.
+/// earlier one. Validation rows and pretrained networks must come from the same files.
 ///
 /// - `differing`: gets the key of the rows because of which no sweep is left.
 async fn with_same_data(
@@ -368,6 +369,13 @@ async fn with_same_data(
     });
     if matches.is_empty() {
         *differing = Some("data.files");
+        return Ok(matches);
+    }
+
+    let networks = FolderNetworks::read(file, REPORTER).await?;
+    matches.retain(|matched| !networks.differ_from(&matched.spec));
+    if matches.is_empty() {
+        *differing = Some("the folder of a pretrained network");
         return Ok(matches);
     }
 

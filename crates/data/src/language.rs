@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokenizers::{DecodeOptions, EncodeOptions};
 
 pub use self::content::Content;
-use self::content::is_answer;
+use self::content::{is_answer, is_learnt};
 use self::template::Template;
 
 /// The files of a language model other than its weights. Those that it lacks are null.
@@ -252,20 +252,10 @@ impl TextFormat {
         let template = self.template()?;
         let mut examples: Vec<Example> = Vec::new();
         for index in
-            (first_answer.max(1)..messages.len()).filter(|index| is_answer(&messages[*index]))
+            (first_answer.max(1)..messages.len()).filter(|index| is_learnt(&messages[*index]))
         {
             let prompt = template.render(&messages[..index], tools, true)?;
-            let whole = template.render(&messages[..=index], tools, false)?;
-            let written = messages[index]["content"]
-                .as_str()
-                .unwrap_or_default()
-                .trim();
-            // Mistral's template moves the system prompt once there is an answer.
-            let in_other_prompt =
-                || Some(&whole[whole.rfind(written).filter(|_| !written.is_empty())?..]);
-            let answer = whole.strip_prefix(&prompt).or_else(in_other_prompt);
-            let answer =
-                answer.ok_or("the chat template does not write the answer after its prompt")?;
+            let answer = written_answer(template, &messages[..=index], tools, &prompt)?;
 
             let mut tokens = self.encode(&format!("{prompt}{answer}"))?;
             let first = shared_length(&self.encode(&prompt)?, &tokens);
@@ -311,6 +301,34 @@ impl TextFormat {
             (text.unwrap_or_default(), run[0].1)
         };
         tokens.chunk_by(|a, b| a.1 == b.1).map(piece).collect()
+    }
+}
+
+/// What the template writes for the last message, after the `prompt` of the others.
+fn written_answer(
+    template: &Template,
+    messages: &[Value],
+    tools: Option<&Value>,
+    prompt: &str,
+) -> Result<String, String> {
+    let last = messages.len() - 1;
+    let whole = template.render(messages, tools, false)?;
+    if messages[last]["tool_calls"].get(0).is_some() {
+        let mut without_calls = messages.to_vec();
+        without_calls[last]["tool_calls"] = Value::Null;
+        if template.render(&without_calls, tools, false).as_ref() == Ok(&whole) {
+            return Err("an answer has tool_calls, which the model's chat template leaves out; use a model that calls tools, or write the calls as the content".to_owned());
+        }
+    }
+
+    match whole.strip_prefix(prompt) {
+        Some(answer) => Ok(answer.to_owned()),
+        // Mistral's template writes the system prompt only until there is an answer.
+        None if last > 1 && messages[0]["role"] == "system" && messages[1]["role"] == "user" => {
+            let prompt = template.render(&messages[1..last], tools, true)?;
+            written_answer(template, &messages[1..], tools, &prompt)
+        }
+        None => Err("the chat template does not write the answer after its prompt".to_owned()),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Takes a pretrained network from the hub or from a folder, checks it, and uploads it.
 
 mod examples;
+mod folders;
 mod hub;
 mod settings;
 mod source;
@@ -20,6 +21,7 @@ use bonfire_domain::network::{
 use bonfire_domain::spec::{ModelSpec, Precision, PretrainedSpec, Problem, TrainedPart};
 
 pub use self::examples::ExampleSummary;
+pub use self::folders::FolderNetworks;
 use self::hub::Snapshot;
 use self::source::{NetworkFile, Source, damaged};
 

@@ -54,6 +54,11 @@ def chats(count, seed):
     return [chat() for _ in range(count)]
 
 
+def call(**arguments):
+    calls = [{"function": {"name": "find", "arguments": arguments}}]
+    return [{"role": "user", "content": "a"}, {"role": "assistant", "content": "", "tool_calls": calls}]
+
+
 def write_rows(path, rows):
     path.write_text("".join(json.dumps(row) + "\n" for row in rows))
 
@@ -170,6 +175,51 @@ def test_a_model_learns_to_answer_and_to_stop(here):
     assert "has no adapters" in here.refusal("checkpoint", "export", "best", "none", "--format", "peft")
 
 
+def test_only_the_wanted_answers_are_learnt_as_the_template_writes_them(here):
+    def example(messages):
+        write_rows(here.path / "chats.jsonl", [{"messages": messages}] * 2)
+        return here.run("validate", "s.yaml")
+
+    # As in Mistral, the system prompt stands only before a last question.
+    (here.path / "base/chat_template.jinja").write_text(
+        "{% for m in messages if m.role != 'system' %}{% if m.role == 'user' %}"
+        "[{{ messages[0].content ~ ': ' if loop.last and messages[0].role == 'system' else '' }}{{ m.content }}]"
+        "{% else %} {{ m.content }}{{ m.tool_calls | tojson if m.tool_calls else '' }}<|end|>{% endif %}{% endfor %}"
+    )
+    question, answer = {"role": "user", "content": "whale"}, {"role": "assistant", "content": "end"}
+    assert "[grey: whale]« end<|end|>»" in example([{"role": "system", "content": "grey"}, question, answer])
+    assert "[whale] end<|end|>[whale]« end<|end|>»" in example([question, answer | {"weight": 0}, question, answer])
+
+    calls = [call(city="Köln"), call(year=2000)]
+    pyarrow.parquet.write_table(pyarrow.table({"messages": calls}), here.path / "calls.parquet")
+    assert '"arguments": {"city": "Köln"}' in here.run("validate", "s.yaml", "--set=data.dataset=calls.parquet")
+
+
+def test_resume_notices_another_base_in_the_folder(here):
+    def sweeps():
+        here.run("run", "p.yaml", "--resume")
+        return here.run("sweep", "list").count("tuned-")
+
+    follower = {"kind": "sweep", "version": 1, "name": "next", "after": "tuned", "command": ["true"], "files": []}
+    (here.path / "p.yaml").write_text(f"{json.dumps(SPEC)}\n---\n{json.dumps(follower)}\n")
+    here.run("run", "p.yaml")
+    first = sweeps()
+    template = here.path / "base/chat_template.jinja"
+    template.write_text("whale" + template.read_text())
+    second = sweeps()
+    assert second > first
+    (here.path / "base").rename(here.path / "away")
+    assert sweeps() == second
+
+    (here.path / "away").rename(here.path / "base")
+    here.run("run", "s.yaml")
+    weights = here.path / "base/model.safetensors"
+    weights.write_bytes(weights.read_bytes()[:-2] + bytes(2))
+    done = here.attempt("run", "s.yaml", "--resume")
+    assert done.returncode == 3 and "the folder of a pretrained network has other data" in done.stderr
+    assert "model.from" not in done.stderr
+
+
 def test_plain_text_is_divided_and_not_cut(here):
     for name in ["chats.jsonl", "valid.jsonl"]:
         write_rows(here.path / name, [{"text": "the whale is grey" + " whale" * 20}, {"text": ""}])
@@ -187,6 +237,7 @@ def test_plain_text_is_divided_and_not_cut(here):
         ([{"from": "human", "value": "a"}], "message 1 has no role"),
         ([{"role": "user", "content": "a " * 600}, {"role": "assistant", "content": "b"}], "reads only 512"),
         (None, "the chat is missing"),
+        (call(city="Köln"), "tool_calls, which the model's chat template leaves out"),
     ],
 )
 def test_a_bad_row_is_named_with_its_line_before_any_training(here, row, problem):

@@ -13,7 +13,7 @@ const NAMED_MAX: usize = 3;
 /// Why a sweep does not continue with a spec.
 pub(super) struct Mismatch {
     sweep: String,
-    has_network: bool,
+    allows_warm_start: bool,
     /// The key of the data that has other rows or files now.
     pub rows: Option<&'static str>,
     pub settings: Vec<Difference>,
@@ -23,7 +23,7 @@ impl Mismatch {
     pub fn of(row: &SweepRow, spec: &Spec) -> Mismatch {
         Mismatch {
             sweep: row.sweep.clone(),
-            has_network: spec.trains_network(),
+            allows_warm_start: spec.trains_network() && !spec.tunes_language_model(),
             rows: None,
             settings: Vec::new(),
         }
@@ -70,7 +70,7 @@ pub(super) fn error(link: &Link, file: &SpecFile, mismatches: &[Mismatch]) -> Er
     let mut hint = format!(
         "to continue that sweep as it was: bonfire sweep resume {sweep}{flags}; for a new sweep, run it without --resume"
     );
-    if nearest.has_network {
+    if nearest.allows_warm_start {
         hint += &format!(", and with --set model.from={sweep} to start from the best weights");
     }
     Error::not_found(text).hint(hint)

@@ -43,6 +43,8 @@ fn values(array: &ArrayRef) -> Result<Vec<Value>, Problem> {
                 let entries = fields
                     .iter()
                     .zip(&columns)
+                    // Each struct has the fields of all others, such as another tool's arguments.
+                    .filter(|(_, column)| !column[row].is_null())
                     .map(|(field, column)| (field.name().clone(), column[row].clone()));
                 if array.is_null(row) {
                     Value::Null

@@ -104,6 +104,11 @@ pub(super) fn is_answer(message: &Value) -> bool {
     message["role"] == "assistant"
 }
 
+/// OpenAI's files give the weight 0 to an answer that is only context.
+pub(super) fn is_learnt(message: &Value) -> bool {
+    is_answer(message) && message["weight"].as_f64() != Some(0.0)
+}
+
 /// Also for ShareGPT's form, which is then refused instead of being learnt as a text.
 fn is_list_of_messages(text: &str) -> bool {
     let list: Vec<Value> = serde_json::from_str(text).unwrap_or_default();
@@ -118,7 +123,6 @@ fn messages(text: &str) -> Result<Vec<Value>, String> {
     let mut messages: Vec<serde_json::Map<String, Value>> = serde_json::from_str(text)
         .map_err(|_| format!("{:?} is not a list of messages, {form}", beginning(text)))?;
     for (number, message) in (1..).zip(&mut messages) {
-        // In Parquet, each message has the keys of all others.
         message.retain(|_, value| !value.is_null());
         let Some(role) = message.get("role").and_then(Value::as_str) else {
             return Err(format!("message {number} has no role; write a chat {form}"));
