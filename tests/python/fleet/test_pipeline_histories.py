@@ -34,8 +34,9 @@ WORK = {
     "evaluate": 'echo "$(cat $2) $1 $value" > score',
     "report": 'echo "$(cat ${2:-/dev/null}) $1 $value" > report',
 }
+# The files for the test itself are only appended to. Otherwise bonfire must assume that the script reads them.
 SCRIPT = """. ./{name}-lib.sh; task=${{4:-}}
-while [ -e {top}/hang-{name}-$value-$task ]; do echo $$ > {top}/hanging; sleep 0.05; done
+while [ -e {top}/hang-{name}-$value-$task ]; do echo $$ >> {top}/hanging; sleep 0.05; done
 {work}
 echo {name} $task >> {top}/finished
 """
@@ -266,7 +267,7 @@ class History:
         def unfinished():
             return [one for one in trials() if one["state"] != "completed"]
 
-        process = Path("/proc", wait_until(lambda: hanging.exists() and hanging.read_text().strip(), 60))
+        process = Path("/proc", wait_until(lambda: hanging.exists() and hanging.read_text().split(), 60)[-1])
         wait_until(lambda: len(trials()) == (len(TASKS) if task else 1) and len(unfinished()) == 1, 60)
         self.events.append(f"{kind}: {sweep} {task}")
 
