@@ -67,9 +67,10 @@ pub(super) async fn evaluate(
     };
     // The context of the training decides only how plain text is divided.
     let is_plain = !matches!(column.as_str(), MESSAGES | COMPLETION);
-    let context = trained_text
-        .filter(|_| is_plain)
-        .map_or(decoder.positions, |text| text.context);
+    let context = match trained_text {
+        Some(text) if is_plain => text.context,
+        _ => decoder.positions,
+    };
     let text = TextColumn { column, context };
     let reader = ExampleReader::new(&format, &text, decoder, false);
 

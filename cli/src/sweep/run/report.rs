@@ -46,10 +46,10 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         .iter()
         .find(|trial| document.state == SweepStatus::Running && trial.risk_of_restart().is_some());
     let resume_trial = in_place.map(|trial| format!("bonfire trial resume {}{flags}", trial.trial));
-    let resume = resume_trial
-        .as_deref()
-        .filter(|_| is_paused)
-        .unwrap_or(resume);
+    let resume = match &resume_trial {
+        Some(command) if is_paused => command.as_str(),
+        _ => resume,
+    };
     let is_detached = ending.why == EndReason::Detached;
 
     let follow_again = if front.is_local() {

@@ -31,10 +31,10 @@ fn texts_of(spec: &Spec) -> Vec<Texts<'_>> {
     let of_model = || {
         let text = spec.data.as_ref()?.text.as_ref()?;
         // A language model cuts nothing.
-        let network = spec
-            .model
-            .network()
-            .filter(|_| !spec.tunes_language_model())?;
+        if spec.tunes_language_model() {
+            return None;
+        }
+        let network = spec.model.network()?;
         Some(Texts {
             column: &text.column,
             context: text.context,
