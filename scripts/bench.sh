@@ -34,6 +34,12 @@ if [ "${1:-}" = defaults ]; then
   exec "$(scripts/pytorch.sh)/bin/python" bench/peers/defaults.py "${@:2}"
 fi
 
+if [ "${1:-}" = language ]; then
+  # Further arguments are names of jobs, --pairs N and --model NAME.
+  use_binary
+  exec "$(scripts/pytorch.sh)/bin/python" bench/peers/language_models.py "${@:2}"
+fi
+
 if [ "${1:-}" = function ]; then
   # Further arguments are --pairs N, --trials N and --tools bonfire optuna.
   use_binary

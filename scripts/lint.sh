@@ -13,11 +13,12 @@ ruff() {
   scripts/python.sh -m ruff format --check "$@"
   scripts/python.sh -m ruff check "$@"
 }
+exported=crates/serving/src/model/hugging_face/pooled.py
 for_programs=(crates/launch/python/*.py crates/program/src/start/environment)
 ruff tests bench/peers python examples/{fsdp,grpc,large-dataset,notebook,pipeline,pytorch,random-forest,scikit-learn,torchrun,transformers,wandb}
-ruff --config tests/pyproject.toml crates/engine/tests/autocast examples/spark bench/{burn_exchange,burn_trials,gpu_calls,hook,latency,mlflow_sending,pretrained,store,workers}.py package "${for_programs[@]}"
+ruff --config tests/pyproject.toml crates/engine/tests/autocast examples/spark bench/{burn_exchange,burn_trials,gpu_calls,hook,latency,mlflow_sending,pretrained,store,workers}.py package "${for_programs[@]}" "$exported"
 scripts/python.sh -m mypy --strict python/bonfire package "${for_programs[@]}"
-scripts/python.sh -m mypy --strict --ignore-missing-imports examples/fsdp examples/grpc examples/pipeline
+scripts/python.sh -m mypy --strict --ignore-missing-imports examples/fsdp examples/grpc examples/pipeline "$exported"
 MYPYPATH=python scripts/python.sh -m mypy --strict --ignore-missing-imports examples/wandb
 scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/peers
 MYPYPATH=tests scripts/python.sh -m mypy --strict bench/gpu_calls.py

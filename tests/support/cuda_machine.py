@@ -16,7 +16,7 @@ from typing import Any
 from support.emulator import build_stand_ins
 from support.paths import BONFIRE, ROOT
 from support.ptx import Launch
-from support.tiny_networks import CLASSES, write_bert, write_pictures, write_resnet, write_task
+from support.tiny_networks import CLASSES, DECODERS, write_bert, write_language_task, write_pictures, write_resnet, write_task
 from support.waiting import wait_until
 
 DATA = ROOT / "configs" / "data"
@@ -37,7 +37,7 @@ def has_toolkit() -> bool:
 def write_spec(folder: Path, kind: str) -> Path:
     """A spec for one trial of a built-in model with its default sizes, on a GPU. An epoch has 12 steps.
 
-    For one of FAMILIES, all of a tiny network is trained.
+    For one of FAMILIES, all of a tiny network is trained. One of DECODERS gets adapters.
     """
     data: dict[str, Any] = {"label": "label", "split": {"train": 0.4, "valid": 0.05, "test": 0.55}}
     task = "classification"
@@ -53,6 +53,8 @@ def write_spec(folder: Path, kind: str) -> Path:
     spec = {"kind": "sweep", "version": 1, "name": kind, "data": data, "task": task, "model": {"kind": kind}}
     if kind in FAMILIES:
         spec = write_task(folder, kind)
+    elif kind in DECODERS:
+        spec = write_language_task(folder, kind)
     spec |= {"train": {"epochs": 1}, "resources": {"gpu": 1}, "retry": {"attempts": 1}}
     path = folder / f"{kind}.yaml"
     path.write_text(json.dumps(spec))

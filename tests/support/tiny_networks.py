@@ -16,6 +16,7 @@ TEXTS = ["The leafs, the roses", "sky", "Blue is unknown, is RED " * 9]
 OF_TEXTS = ["bert", "distilbert", "roberta", "xlm-roberta", "prompted"]
 OF_TIMM = ["resnet", "bottleneck"]
 OF_IMAGES = [*OF_TIMM, "transformers-basic", "transformers-bottleneck", "vit", "dinov2"]
+DECODERS = ["llama", "mistral", "qwen2", "qwen3"]
 # The side to which some networks crop the pictures. The libraries round its margins differently.
 CROPPED = 29
 COLOURS = {"image_mean": [0.5, 0.4, 0.3], "image_std": [0.2, 0.3, 0.4]}
@@ -250,6 +251,42 @@ def write_bert(folder: Path, full_size: bool = False) -> Path:
     (folder / "tokenizer.json").write_text(json.dumps(tokenizer()))
     write_weights(folder, shapes, full_size)
     return folder
+
+
+def write_decoder(folder: Path, family: str) -> Path:
+    """One of llama, mistral, qwen2 and qwen3, with the words of `tokenizer`. Only qwen3 has an output layer."""
+    width, inner, head = 18, 25, 6
+    shapes = {"model.embed_tokens.weight": [len(WORDS), width], "model.norm.weight": [width]}
+    dense = {"self_attn.q": [4 * head, width], "self_attn.k": [2 * head, width], "self_attn.v": [2 * head, width]}
+    own = {f"{name}_proj.bias": shape[:1] for name, shape in dense.items() if family == "qwen2"}
+    own |= {f"self_attn.{name}_norm.weight": [head] for name in "qk" if family == "qwen3"}
+    own |= {f"{name}_layernorm.weight": [width] for name in ["input", "post_attention"]}
+    dense |= {"self_attn.o": [width, 4 * head], "mlp.down": [width, inner]}
+    dense |= {"mlp.gate": [inner, width], "mlp.up": [inner, width]}
+    own |= {f"{name}_proj.weight": shape for name, shape in dense.items()}
+    shapes |= {f"model.layers.{layer}.{name}": shape for layer in range(2) for name, shape in own.items()}
+    if family == "qwen3":
+        shapes["lm_head.weight"] = [len(WORDS), width]
+
+    config = {"model_type": family, "num_hidden_layers": 2, "hidden_size": width, "intermediate_size": inner}
+    config |= {"num_attention_heads": 4, "num_key_value_heads": 2, "head_dim": head, "vocab_size": len(WORDS)}
+    config |= {"max_position_embeddings": 512, "eos_token_id": 3, "tie_word_embeddings": family != "qwen3"}
+    config |= {"sliding_window": 5} if family == "mistral" else {}
+    write_json(folder, {"config.json": config, "tokenizer.json": tokenizer()})
+    write_weights(folder, shapes)
+    return folder
+
+
+def write_language_task(folder: Path, family: str, words: int = 9) -> dict[str, Any]:
+    """Writes a decoder and prompts with a common beginning. Returns a spec with 6 steps an epoch."""
+    rng = random.Random(1)
+    for name, count in [("train", 23), ("valid", 5)]:
+        texts = [" ".join(rng.choices(WORDS[5:13], k=rng.randint(words // 2, words))) for _ in range(count)]
+        rows = [{"prompt": f"the sky is {text} ", "completion": " ".join(text.split()[:3])} for text in texts]
+        (folder / f"{name}.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    spec: dict[str, Any] = {"kind": "sweep", "version": 1, "name": family, "task": "language_model"}
+    spec["data"] = {"dataset": "./train.jsonl", "valid": "./valid.jsonl", "batch": 4}
+    return spec | {"model": {"kind": "pretrained", "name": str(write_decoder(folder / family, family))}}
 
 
 def picture(number: int, width: int = SIDE, height: int = SIDE) -> bytes:

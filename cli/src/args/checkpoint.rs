@@ -83,8 +83,8 @@ pub enum WeightsFormat {
     Pytorch,
     /// The whole model with its preprocessing, for ONNX Runtime
     Onnx,
-    /// A pretrained language model as a new folder, for from_pretrained of transformers
+    /// A pretrained model as a new folder, for from_pretrained of transformers
     Transformers,
-    /// Only its adapters as a new folder, for PEFT
+    /// The adapters of a language model as a new folder, for PEFT
     Peft,
 }

@@ -44,7 +44,7 @@ fn parse_threshold(text: &str) -> Result<Threshold, String> {
 #[derive(Clone, Debug, Args)]
 pub struct Generate {
     /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest
-    /// sweep), or a file exported with --format bonfire
+    /// sweep), a registered model (NAME, NAME@ALIAS or NAME@VERSION), or an exported file
     pub model: String,
     /// A question, a list of messages as JSON, or the start of a text if the model has learnt plain
     /// texts

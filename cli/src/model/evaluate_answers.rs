@@ -44,11 +44,8 @@ pub(super) async fn evaluate(
         ));
     }
     let base = base(trained, spec, decoder, link).await?;
-    let LanguageModel {
-        generator,
-        texts: Texts::Tokens { format, .. },
-    } = trained.language_model()?
-    else {
+    let LanguageModel { generator, texts } = trained.language_model()?;
+    let Texts::Tokens { format, .. } = &*texts else {
         return Err(trained.unusable("it has no tokenizer"));
     };
 
@@ -72,7 +69,7 @@ pub(super) async fn evaluate(
         _ => decoder.positions,
     };
     let text = TextColumn { column, context };
-    let reader = ExampleReader::new(&format, &text, decoder, false);
+    let reader = ExampleReader::new(format, &text, decoder, false);
 
     let generators: Vec<&Generator> = std::iter::once(&generator).chain(&base).collect();
     let mut totals = vec![Totals::default(); generators.len()];

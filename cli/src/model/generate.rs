@@ -1,5 +1,7 @@
 //! `generate`: prints the answer of a language model while the model writes it.
 
+use std::sync::Arc;
+
 use bonfire_client::Error;
 use bonfire_engine::Sampling;
 use serde_json::json;
@@ -22,15 +24,19 @@ pub async fn generate(global: &Global, args: &Generate) -> Outcome {
         seed: args.seed,
     };
 
-    // A model may write any bytes, also those that control a terminal.
+    let texts = Arc::clone(&model.texts);
     let mut shown = 0;
-    let mut show = |piece: &str| {
+    let mut show = |_, tokens: &[u32]| {
+        // The next token may complete the last character.
+        let text = texts.decode(tokens);
+        let whole = text.trim_end_matches(char::REPLACEMENT_CHARACTER);
+        let piece = whole.get(shown..).unwrap_or_default();
         shown += piece.len();
         is_json() || write(&[&printable(piece)])
     };
     let limit = args.tokens.map(|tokens| tokens as usize);
     let answer = model
-        .answer(&[prompt], limit, sampling, Some(&mut show))?
+        .answer(vec![(prompt, limit)], sampling, &mut show)?
         .remove(0);
     if is_json() {
         let document = json!({ "model": trained.name, "text": answer.text, "tokens": answer.tokens, "cut": answer.is_cut });
@@ -50,6 +56,7 @@ pub async fn generate(global: &Global, args: &Generate) -> Outcome {
     Ok(Exit::Done)
 }
 
+/// A model may write any bytes, also those that control a terminal.
 fn printable(text: &str) -> String {
     text.replace(
         |c: char| c.is_control() && !matches!(c, '\n' | '\t'),

@@ -41,8 +41,7 @@ pub async fn package(global: &Global, args: &Package) -> Outcome {
         return Err(Error::invalid(text));
     }
 
-    // Checks that the model can be loaded.
-    trained.predictor(&trained.labelled_columns()?)?;
+    trained.check_servable()?;
     let to = &args.image;
     if to.exists() {
         let text = format!("{} already exists", to.display());

@@ -113,7 +113,8 @@ impl PredictedRows {
         };
 
         check(prompts.len() as u64)?;
-        let answers = model.answer(&prompts, self.limit, Sampling::GREEDY, None)?;
+        let prompts = prompts.into_iter().map(|prompt| (prompt, self.limit));
+        let answers = model.answer(prompts.collect(), Sampling::GREEDY, &mut |_, _| true)?;
         self.cut_answers += answers.iter().filter(|answer| answer.is_cut).count() as u64;
         let cells = answers
             .into_iter()

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bonfire_spec::dataset::NO_TOKEN;
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 use tokenizers::{EncodeOptions, Token};
 
 use crate::error::DataError;
@@ -34,7 +35,7 @@ impl Tokenizer {
     /// a list of these two settings and the `tokenizer.json`. So whatever has the tokenizer has
     /// them too. `None` if the published file is enough.
     pub fn with_preprocessing(json: &[u8], prompt: &str, lower_case: bool) -> Option<Vec<u8>> {
-        let start = format!("[{},{lower_case},", serde_json::Value::from(prompt));
+        let start = format!("[{},{lower_case},", Value::from(prompt));
         (lower_case || !prompt.is_empty()).then(|| [start.as_bytes(), json, b"]"].concat())
     }
 
@@ -45,17 +46,7 @@ impl Tokenizer {
     /// # Errors
     /// The file is invalid.
     pub fn new(json: &[u8], context: u32) -> Result<Tokenizer, DataError> {
-        let invalid = |e: tokenizers::Error| {
-            DataError::request(format!("tokenizer.json cannot be read: {e}"))
-        };
-        let (prompt, lower_case, json) = match json.first() {
-            Some(b'[') => {
-                let (prompt, lower_case, json): (String, bool, &RawValue) =
-                    serde_json::from_slice(json).map_err(|e| invalid(e.into()))?;
-                (prompt, lower_case, json.get().as_bytes())
-            }
-            _ => (String::new(), false, json),
-        };
+        let (prompt, lower_case, json) = without_preprocessing(json)?;
         let inner = tokenizers::from_bytes(json).map_err(invalid)?;
         let context = (context as usize).max(CONTEXT_MIN);
         Ok(Tokenizer {
@@ -65,6 +56,27 @@ impl Tokenizer {
             lower_case,
             cut: AtomicU64::new(0),
         })
+    }
+
+    /// A `tokenizer.json` whose normaliser does all that [`Tokenizer::new`] reads from `json`.
+    ///
+    /// # Errors
+    /// The file is invalid.
+    pub fn for_transformers(json: &[u8]) -> Result<Value, DataError> {
+        let (prompt, lower_case, json) = without_preprocessing(json)?;
+        let mut file: Value = serde_json::from_slice(json).map_err(invalid)?;
+        let steps = [
+            (!prompt.is_empty()).then(|| json!({ "type": "Prepend", "prepend": prompt })),
+            lower_case.then(|| json!({ "type": "Lowercase" })),
+            Some(file["normalizer"].take()).filter(Value::is_object),
+        ];
+        let steps: Vec<Value> = steps.into_iter().flatten().collect();
+        file["normalizer"] = json!({ "type": "Sequence", "normalizers": steps });
+        Ok(file)
+    }
+
+    pub fn token(&self, id: u32) -> Option<String> {
+        self.inner.id_to_token(id)
     }
 
     /// The number of tokens that it knows.
@@ -142,6 +154,20 @@ impl Tokenizer {
         tokens.truncate(room);
         Ok(tokens)
     }
+}
+
+fn invalid(problem: impl fmt::Display) -> DataError {
+    DataError::request(format!("tokenizer.json cannot be read: {problem}"))
+}
+
+/// The inverse of [`Tokenizer::with_preprocessing`].
+fn without_preprocessing(json: &[u8]) -> Result<(String, bool, &[u8]), DataError> {
+    if json.first() != Some(&b'[') {
+        return Ok((String::new(), false, json));
+    }
+    let (prompt, lower_case, json): (String, bool, &RawValue) =
+        serde_json::from_slice(json).map_err(invalid)?;
+    Ok((prompt, lower_case, json.get().as_bytes()))
 }
 
 impl Clone for Tokenizer {

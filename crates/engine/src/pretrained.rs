@@ -4,6 +4,7 @@
 //! Checkpoints have the tensors that are trained, by their paths here. [`export`] writes all
 //! tensors under their published names.
 
+mod classifier;
 mod decoder;
 mod encoder;
 mod published;
@@ -19,6 +20,7 @@ use burn::module::{Initializer, Module, ModuleDisplay};
 use burn::nn::{Dropout, DropoutConfig, Linear, LinearConfig};
 use burn::tensor::{Device, FloatDType, Tensor};
 
+pub use self::classifier::classifier_weights;
 use self::decoder::files::DecoderFile;
 pub use self::decoder::files::{adapter_weights, merged_weights};
 pub(crate) use self::decoder::{Decoder, Parameters};
@@ -165,13 +167,26 @@ pub(crate) fn build(
             problem: "its files were not uploaded; submit the spec with bonfire run".to_owned(),
         })?;
     if let Some(sizes) = config.spec.model.decoder() {
-        check_processor()?;
+        if device::is_cpu(&device) {
+            check_processor()?;
+        }
+        let format = half::format(config.spec.train.precision, &device);
+        let format = format.map_err(|problem| TrainError::Unsupported {
+            model: "pretrained",
+            problem,
+        })?;
         let parameters = config
             .spec
             .model
             .lora()
             .map_or(Parameters::All, Parameters::NewAdapters);
-        let decoder = Decoder::open(sizes, &config.pretrained, parameters, &device)?;
+        let decoder = Decoder::open(
+            sizes,
+            &config.pretrained,
+            parameters,
+            format.unwrap_or(FloatDType::F32),
+            &device,
+        )?;
         return build_trainer(config, loss_function, device, |_| decoder);
     }
 

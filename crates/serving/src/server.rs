@@ -1,6 +1,7 @@
 //! Serves a model over HTTP, with the Open Inference Protocol and with plain JSON rows.
 
 mod access;
+mod answers;
 mod batches;
 mod body;
 mod counts;
@@ -307,7 +308,7 @@ async fn infer(
     let rows = request.rows(current).map_err(Problem::bad_request)?;
     let prediction = versions.predict(rows).await?;
     if let Some(id) = request.id.as_ref().filter(|id| !id.is_empty()) {
-        server.recent.put(id, &prediction.model, &prediction.values);
+        server.recent.put(id, &prediction);
     }
     let (body, length) = request
         .write(&server.name, &prediction)

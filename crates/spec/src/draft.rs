@@ -90,6 +90,13 @@ pub fn draft(table: &DataTable<'_>, label: Option<&str>) -> Result<Draft, DraftE
         });
     }
 
+    if let (None, Some(column)) = (label, chats::in_other_form(table)) {
+        return Err(DraftError::Unsuitable(format!(
+            "the column {column:?} has chats, which bonfire reads only from a column named messages, as lists of \
+             {{\"role\": ..., \"content\": ...}}: convert the file"
+        )));
+    }
+
     let choice = choose(table, label)?;
     let first_message = |problems: Vec<Problem>| {
         let problem = problems.into_iter().next();

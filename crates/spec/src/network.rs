@@ -5,6 +5,7 @@ mod config;
 mod decoder;
 mod images;
 mod sentences;
+mod written;
 
 use serde::{Deserialize, Serialize};
 

@@ -4,13 +4,14 @@ import json
 import random
 import shutil
 import subprocess
+import urllib.request
 from pathlib import Path
 
 import pyarrow
 import pyarrow.parquet
 import pytest
 
-from model_folder import Folder
+from model_folder import Folder, post
 from support.fleet import fleet
 from support.needs import torch_python
 
@@ -173,6 +174,55 @@ def test_a_model_learns_to_answer_and_to_stop(here):
     drawn = [here.run("generate", "best", "a", "--temperature=9", "--tokens=9", f"--seed={seed}") for seed in "112"]
     assert drawn[0] == drawn[1] != drawn[2]
     assert "has no adapters" in here.refusal("checkpoint", "export", "best", "none", "--format", "peft")
+
+
+def test_a_registered_model_serves_the_answers_of_predict(here):
+    here.run("run", "s.yaml")
+    here.run("model", "register", "best", "chat")
+    rows = [row | {"tokens": 12} for row in chats(7, 2)]
+    expected = [row["prediction"] for row in here.json("predict", "chat", "valid.jsonl", "--tokens=12")["predictions"]]
+    alone = here.json("generate", "chat", "whale")
+
+    with here.served("chat") as address:
+        found = post(address, {"rows": [*rows, {"prompt": "whale", "tokens": 2}]})["predictions"]
+        assert [answer["text"] for answer in found[:-1]] == expected and len(set(expected)) > 1
+        assert (found[-1]["tokens"], found[-1]["cut"]) == (2, True)
+
+        inputs = [{"name": "prompt", "datatype": "BYTES", "shape": [1], "data": ["whale"]}]
+        body = json.dumps({"inputs": inputs}).encode()
+        outputs = json.load(urllib.request.urlopen(f"http://{address}/v2/models/m/infer", body))["outputs"]
+        assert {one["name"]: one["data"] for one in outputs} == {"text": [alone["text"]], "cut": [alone["cut"]]}
+
+        for row, problem in [
+            ({}, "needs messages or a prompt"),
+            ({"prompt": "a", "temperature": 1}, "is unknown"),
+            ({"prompt": "a", "tokens": 0}, "tokens must be a whole number"),
+            ({"prompt": "a " * 600}, "reads only 512"),
+        ]:
+            status, text = post(address, {"rows": [{"prompt": "a"}, row]})
+            assert status == 400 and "row 2" in text and problem in text
+
+
+@pytest.mark.parametrize(("precision", "bits"), [("bf16", 8), ("f16", 11)])
+@pytest.mark.parametrize("part", ["lora", "all"])
+def test_half_precision_changes_the_loss_only_by_its_rounding(here, precision, bits, part):
+    def loss(precision):
+        here.run("run", "s.yaml", f"--set=train.precision={precision}", f"--set=model.train={part}")
+        return here.json("trial", "show", "last")["value"]
+
+    assert 0 < abs(loss(precision) / loss("f32") - 1) < 2**-bits
+
+
+def test_a_fork_may_change_the_dropout_but_not_the_rank(here):
+    here.run("run", "s.yaml", "--set=train.epochs=1")
+    here.run("trial", "fork", "best", "--epochs=2", "--set=model.lora.dropout=0.1")
+    assert "model.lora.rank cannot change" in here.attempt("trial", "fork", "best", "--set=model.lora.rank=2").stderr
+
+
+def test_init_takes_chats_in_another_form_for_no_plain_text(here):
+    turns = [[{"from": "human", "value": f"whale {number}"}, {"from": "gpt", "value": "grey"}] for number in range(99)]
+    write_rows(here.path / "shared.jsonl", [{"conversations": chat} for chat in turns])
+    assert 'the column "conversations" has chats' in here.refusal("init", "shared.jsonl")
 
 
 def test_only_the_wanted_answers_are_learnt_as_the_template_writes_them(here):

@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 
 from support.cuda_machine import DATA, FAMILIES, Machine, write_spec
-from support.tiny_networks import read_weights, write_pictures, write_resnet
+from support.tiny_networks import DECODERS, read_weights, write_pictures, write_resnet
 
 # With SGD, the change of a weight is a sum of its gradients. Adam would magnify the gradients that are only rounding.
 SGD = ["optimizer.kind=sgd", "optimizer.lr=0.02", "optimizer.weight_decay=0", "train.log_every=1"]
@@ -20,6 +20,9 @@ MODELS = {
     "transformer": ["model.layers=1", "model.width=33", "model.heads=3", "data.batch=33"],
     "resnet": ["data.batch=7", "data.split={train: 0.6, valid: 0.2, test: 0.2}", "optimizer.body_lr=0.02"],
     "bert": ["data.batch=35", "optimizer.body_lr=0.02"],
+    "mistral": ["model.lora.rank=3", "optimizer.lr=0.2"],
+    "qwen2": ["model.lora.rank=8", "optimizer.lr=0.2"],
+    "qwen3": ["model.train=all"],
     "custom": ["model.name=residual", "model.options={blocks: 1, width: 33}", "data.batch=101"],
 }
 
@@ -76,7 +79,7 @@ class TrialRunner:
 
     def remove_dropout(self):
         """A GPU draws other numbers than the CPU."""
-        if self.kind not in ("linear", "custom"):
+        if self.kind not in ("linear", "custom", *DECODERS):
             self.settings.append("model.dropout=0")
         if self.kind == "bert":
             config = self.machine.folder / "bert/config.json"

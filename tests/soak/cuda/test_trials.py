@@ -10,9 +10,14 @@ import pytest
 
 from comparison import ARITHMETICS, MODELS, SGD, TrialRunner
 from support.hold import Hold
+from support.tiny_networks import DECODERS, write_language_task
 from support.waiting import wait_until
 
 TRUE_F32 = ARITHMETICS["f32"]
+
+
+def dropout(kind):
+    return "model.lora.dropout=0.1" if kind in DECODERS else "model.dropout=0.1"
 
 
 @pytest.mark.parametrize("name", ARITHMETICS)
@@ -26,10 +31,10 @@ def test_a_trial_has_the_numbers_of_the_cpu(tmp_path, kind, name):
     runner.check_against_cpu(found, arithmetic)
 
 
-@pytest.mark.parametrize(("kind", "precision"), [("mlp", "f32"), ("cnn", "bf16"), ("transformer", "f16")])
+@pytest.mark.parametrize(("kind", "precision"), [("mlp", "f32"), ("cnn", "bf16"), ("transformer", "f16"), ("qwen2", "bf16")])
 def test_a_killed_trial_ends_with_the_same_bits(tmp_path, kind, precision):
     """With dropout and AdamW. Each of the three processes has another order of blocks, warps and streams."""
-    settings = [f"train.precision={precision}", "model.dropout=0.1", "train.epochs=2", "checkpoint.every=2 steps"]
+    settings = [f"train.precision={precision}", dropout(kind), "train.epochs=2", "checkpoint.every=2 steps"]
     runner = TrialRunner(tmp_path, "80", kind, *settings)
     machine = runner.machine
     hold = Hold(tmp_path)
@@ -54,13 +59,20 @@ def test_a_killed_trial_ends_with_the_same_bits(tmp_path, kind, precision):
     assert resumed.bits() == runner.on_gpu().bits()
 
 
-@pytest.mark.parametrize(("kind", "precision"), [("mlp", "f32"), ("cnn", "bf16")])
+@pytest.mark.parametrize(("kind", "precision"), [("mlp", "f32"), ("cnn", "bf16"), ("qwen2", "bf16")])
 def test_two_gpus_end_with_the_bits_of_one(tmp_path, kind, precision):
-    settings = [f"train.precision={precision}", "model.dropout=0.1", "train.virtual_shards=2", "data.batch=202"]
+    batch = 8 if kind in DECODERS else 202
+    settings = [f"train.precision={precision}", dropout(kind), "train.virtual_shards=2", f"data.batch={batch}"]
     runner = TrialRunner(tmp_path, "80,80", kind, *settings)
     alone = runner.on_gpu()
     assert runner.on_gpu("resources.workers=2").bits() == alone.bits()
     assert "2 of them exchange through shared memory" in runner.machine.output("trial", "logs", "last")
+
+
+def test_a_batch_of_several_passes_has_the_numbers_of_the_cpu(tmp_path):
+    runner = TrialRunner(tmp_path, "75", "qwen2", *SGD, "data.batch=12", "train.log_every=1000")
+    write_language_task(tmp_path, "qwen2", words=130)
+    runner.check_against_cpu(runner.on_gpu(), TRUE_F32)
 
 
 def test_local_updates_have_the_numbers_of_the_cpu_and_the_same_bits_on_two_gpus(tmp_path):

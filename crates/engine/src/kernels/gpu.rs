@@ -3,6 +3,7 @@
 
 pub(super) mod dense;
 pub(super) mod gelu;
+pub(super) mod llama;
 pub(super) mod norm;
 pub(super) mod softmax;
 

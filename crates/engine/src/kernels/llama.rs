@@ -1,10 +1,10 @@
 //! The layers of a Llama block that work on each token by itself. All tensors have a row for each
 //! token.
 
-use std::sync::Arc;
+use burn::tensor::{Device, Tensor, TensorData};
 
-use burn::tensor::Tensor;
-
+#[cfg(feature = "gpu")]
+use super::gpu;
 use super::operation::operation;
 use super::vector::{CHUNK, chunk_of_rows, column_sums, dot, exp, generate, generate_with};
 
@@ -13,6 +13,11 @@ use super::vector::{CHUNK, chunk_of_rows, column_sums, dot, exp, generate, gener
 ///
 /// Source: Zhang and Sennrich 2019, <https://arxiv.org/abs/1910.07467>.
 pub(crate) fn rms_norm(weight: Tensor<1>, epsilon: f32, x: Tensor<2>) -> Tensor<2> {
+    #[cfg(feature = "gpu")]
+    if gpu::fits(&x) {
+        return gpu::llama::rms_norm(weight, epsilon, x);
+    }
+
     let shape = x.dims();
     let [width] = weight.dims();
     let chunk = chunk_of_rows(width);
@@ -74,6 +79,11 @@ fn inverse_rms(x: &[f32], epsilon: f32) -> f32 {
 ///
 /// Source: Shazeer 2020, <https://arxiv.org/abs/2002.05202>.
 pub(crate) fn swiglu(gate: Tensor<2>, up: Tensor<2>) -> Tensor<2> {
+    #[cfg(feature = "gpu")]
+    if gpu::fits(&gate) {
+        return gpu::llama::swiglu(gate, up);
+    }
+
     let shape = gate.dims();
     operation(
         [gate, up].map(Tensor::into_dispatch),
@@ -134,16 +144,14 @@ fn sigmoid(x: f32) -> f32 {
 /// in the second half turn together.
 ///
 /// Source: Su et al. 2021, <https://arxiv.org/abs/2104.09864>.
-#[derive(Clone)]
 pub(crate) struct Rotation {
-    /// For each token, a head's cosines and then its sines.
-    table: Arc<[f32]>,
-    head_width: usize,
+    /// For each token, a head's cosines and then its sines. Shape `[tokens, 1, 2, pairs]`.
+    table: Tensor<4>,
 }
 
 impl Rotation {
     /// - `frequencies`: one for each pair of a head.
-    pub fn new(frequencies: &[f32], positions: &[usize]) -> Rotation {
+    pub fn new(frequencies: &[f32], positions: &[usize], device: &Device) -> Rotation {
         let of_token = |position: &usize| {
             let position = *position as f32;
             let angles = frequencies
@@ -151,48 +159,59 @@ impl Rotation {
                 .map(move |frequency| frequency * position);
             angles.clone().map(libm::cosf).chain(angles.map(libm::sinf))
         };
+        let values = positions.iter().flat_map(of_token).collect();
+        let table = TensorData::new(values, [positions.len(), 1, 2, frequencies.len()]);
         Rotation {
-            table: positions.iter().flat_map(of_token).collect(),
-            head_width: 2 * frequencies.len(),
+            table: Tensor::from_data(table, &device.clone().inner()),
         }
     }
 
     pub fn apply(&self, x: Tensor<2>) -> Tensor<2> {
+        #[cfg(feature = "gpu")]
+        if gpu::fits(&x) {
+            return gpu::llama::rotate(&self.table, x);
+        }
+
         let shape @ [_, width] = x.dims();
-        let rotation = self.clone();
-        operation([x.into_dispatch()], shape, |[x]| {
-            let y = rotation.turn(&x, width, 1.0);
+        let head = 2 * self.table.dims()[3];
+        let inputs = [x.into_dispatch(), self.table.clone().into_dispatch()];
+        operation(inputs, shape, |[x, table]| {
+            let y = turn(&x, &table, [width, head], 1.0);
             (y, move |dy: &[f32], _| {
-                [Some(rotation.turn(dy, width, -1.0))]
+                [Some(turn(dy, &table, [width, head], -1.0)), None]
             })
         })
     }
+}
 
-    fn turn(&self, x: &[f32], width: usize, direction: f32) -> Vec<f32> {
-        let head = self.head_width;
-        generate(
-            x.len(),
-            chunk_of_rows(width),
-            #[inline(always)]
-            |start, y: &mut [f32]| {
-                for (at, y) in (start..).step_by(head).zip(y.chunks_mut(head)) {
-                    let (cosines, sines) =
-                        self.table[at / width * head..][..head].split_at(head / 2);
-                    let (first, second) = x[at..at + head].split_at(head / 2);
-                    let (new_first, new_second) = y.split_at_mut(head / 2);
-                    for pair in 0..head / 2 {
-                        let sine = direction * sines[pair];
-                        new_first[pair] = first[pair] * cosines[pair] - second[pair] * sine;
-                        new_second[pair] = second[pair] * cosines[pair] + first[pair] * sine;
-                    }
+/// - `width`, `head`: the number of values of a token, and of one of its heads.
+fn turn(x: &[f32], table: &[f32], [width, head]: [usize; 2], direction: f32) -> Vec<f32> {
+    generate(
+        x.len(),
+        chunk_of_rows(width),
+        #[inline(always)]
+        |start, y: &mut [f32]| {
+            for (at, y) in (start..).step_by(head).zip(y.chunks_mut(head)) {
+                let (cosines, sines) = table[at / width * head..][..head].split_at(head / 2);
+                let (first, second) = x[at..at + head].split_at(head / 2);
+                let (new_first, new_second) = y.split_at_mut(head / 2);
+                for pair in 0..head / 2 {
+                    let sine = direction * sines[pair];
+                    new_first[pair] = first[pair] * cosines[pair] - second[pair] * sine;
+                    new_second[pair] = second[pair] * cosines[pair] + first[pair] * sine;
                 }
-            },
-        )
-    }
+            }
+        },
+    )
 }
 
 /// These rows of `x`. A row may be named several times.
 pub(crate) fn select_rows(x: Tensor<2>, rows: &[usize]) -> Tensor<2> {
+    #[cfg(feature = "gpu")]
+    if gpu::fits(&x) {
+        return gpu::llama::select_rows(x, rows);
+    }
+
     let [count, width] = x.dims();
     let rows = rows.to_vec();
     operation([x.into_dispatch()], [rows.len(), width], |[x]| {

@@ -5,8 +5,8 @@
 //! the function names. Results do not depend on the number of threads: each sum has an order that
 //! only the shapes determine. In half precision, sums are made in f32.
 //!
-//! The layers of `llama`, `packed_attention` and `published_linear` exist only for f32 on such a
-//! processor.
+//! The layers of `llama`, `packed_attention` and `published_linear` exist only for such a processor
+//! and for GPUs.
 //!
 //! Images have the shape `[rows, channels, height, width]`, as in burn, but the results are stored
 //! with the channels last. The next layer reads them without a copy.
@@ -61,11 +61,11 @@ pub use linear::linear;
 pub(crate) use linear::{can_fuse_shard, linear_of_shards};
 pub(crate) use llama::{Rotation, rms_norm, select_rows, swiglu};
 pub(crate) use operation::has_kernels;
-pub(crate) use packed_attention::{Heads, KeptKeys, packed_attention};
+pub(crate) use packed_attention::{Heads, KeptKeys, PackedAttention};
 pub(crate) use plain_attention::plain_attention;
 pub use pool::max_pool2d;
 pub(crate) use published_linear::{
-    Adapter, Bits, FrozenLayer, FrozenValues, add_adapter, frozen_linear, trained_linear,
+    Adapter, Bits, FrozenLayer, FrozenValues, add_adapter, frozen_linear, tensor_linear,
 };
 pub(crate) use relu::relu_of_sum;
 pub(crate) use scale::scale_columns;

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use burn::tensor::Tensor;
 
+#[cfg(feature = "gpu")]
+use super::gpu;
 use super::matmul::{add_product_to, with_rows};
 use super::operation::operation;
 use super::panels::DenseMatrix;
@@ -31,33 +33,57 @@ pub(crate) struct KeptKeys {
     values: Vec<f32>,
 }
 
-/// - `tensors`: queries, keys and values, with a row for each token and the heads side by side.
-/// - `kept`: gets these keys and values after its own. There is then no backward pass.
-pub(crate) fn packed_attention(
-    tensors: [Tensor<2>; 3],
+/// The attention of one pass, for all layers.
+pub(crate) struct PackedAttention {
     heads: Heads,
-    spans: &Arc<[Span]>,
-    kept: Option<&mut KeptKeys>,
-) -> Tensor<2> {
-    let shape = tensors[0].dims();
-    let spans = Arc::clone(spans);
-    operation(
-        tensors.map(Tensor::into_dispatch),
-        shape,
-        |[queries, keys, values]| {
-            let y = match kept {
-                Some(kept) => {
-                    kept.keys.extend_from_slice(&keys);
-                    kept.values.extend_from_slice(&values);
-                    forward(heads, &spans, [&queries, &kept.keys, &kept.values])
-                }
-                None => forward(heads, &spans, [&queries, &keys, &values]),
-            };
-            (y, move |dy: &[f32], _| {
-                backward(heads, &spans, [&queries, &keys, &values], dy).map(Some)
-            })
-        },
-    )
+    spans: Arc<[Span]>,
+    /// Is computed once, by the first layer.
+    #[cfg(feature = "gpu")]
+    is_hidden: std::cell::OnceCell<Tensor<2, burn::tensor::Bool>>,
+}
+
+impl PackedAttention {
+    pub fn new(heads: Heads, spans: &Arc<[Span]>) -> PackedAttention {
+        PackedAttention {
+            heads,
+            spans: Arc::clone(spans),
+            #[cfg(feature = "gpu")]
+            is_hidden: std::cell::OnceCell::new(),
+        }
+    }
+
+    /// - `tensors`: queries, keys and values, with a row for each token and the heads side by side.
+    /// - `kept`: gets these keys and values after its own. There is then no backward pass. Only
+    ///   for the CPU.
+    pub fn apply(&self, tensors: [Tensor<2>; 3], kept: Option<&mut KeptKeys>) -> Tensor<2> {
+        let heads = self.heads;
+        #[cfg(feature = "gpu")]
+        if gpu::fits(&tensors[0]) {
+            let device = tensors[0].device().inner();
+            let hide = || gpu::llama::hidden_keys(&self.spans, heads.window, &device);
+            return gpu::llama::attention(tensors, heads, self.is_hidden.get_or_init(hide));
+        }
+
+        let shape = tensors[0].dims();
+        let spans = Arc::clone(&self.spans);
+        operation(
+            tensors.map(Tensor::into_dispatch),
+            shape,
+            |[queries, keys, values]| {
+                let y = match kept {
+                    Some(kept) => {
+                        kept.keys.extend_from_slice(&keys);
+                        kept.values.extend_from_slice(&values);
+                        forward(heads, &spans, [&queries, &kept.keys, &kept.values])
+                    }
+                    None => forward(heads, &spans, [&queries, &keys, &values]),
+                };
+                (y, move |dy: &[f32], _| {
+                    backward(heads, &spans, [&queries, &keys, &values], dy).map(Some)
+                })
+            },
+        )
+    }
 }
 
 fn forward(heads: Heads, spans: &[Span], inputs: [&[f32]; 3]) -> Vec<f32> {

@@ -7,6 +7,8 @@ use burn::tensor::{Tensor, bf16};
 use bytes::Bytes;
 
 use super::dropout::DropoutMask;
+#[cfg(feature = "gpu")]
+use super::gpu;
 use super::matmul::{
     Matrix, Number, Weights, add_product_to, product, sum_of_products, sum_rows, with_rows,
 };
@@ -198,15 +200,17 @@ pub(crate) fn frozen_linear(
     })
 }
 
-/// Like [`frozen_linear`], for weights that are trained.
-pub(crate) fn trained_linear(
-    weight: Tensor<2>,
-    bias: Option<Tensor<1>>,
-    x: Tensor<2>,
-) -> Tensor<2> {
+/// Like [`frozen_linear`], for weights that are trained or on a GPU. All have the same format.
+pub(crate) fn tensor_linear(weight: Tensor<2>, bias: Option<Tensor<1>>, x: Tensor<2>) -> Tensor<2> {
     let [outputs, inputs] = weight.dims();
     let shape = [x.dims()[0], outputs];
-    let bias = bias.unwrap_or_else(|| Tensor::zeros([outputs], &x.device().inner()));
+    let bias =
+        bias.unwrap_or_else(|| Tensor::<1>::zeros([outputs], &x.device().inner()).cast(x.dtype()));
+    #[cfg(feature = "gpu")]
+    if gpu::fits(&x) {
+        return gpu::dense::linear(x, weight.transpose(), bias);
+    }
+
     let tensors = [
         x.into_dispatch(),
         weight.into_dispatch(),

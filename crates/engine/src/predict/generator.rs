@@ -5,7 +5,7 @@ use bonfire_spec::dataset::{HAS_TARGET, InputShape, OutputShape, PAD};
 use bonfire_spec::network::Decoder as Sizes;
 use bonfire_spec::spec::language_model::{Lora, PASS_TOKENS};
 use bonfire_spec::spec::{ModelSpec, Spec};
-use burn::tensor::{Device, Tensor};
+use burn::tensor::{Device, FloatDType, Tensor};
 use bytes::Bytes;
 
 use super::predictor::Predictor;
@@ -131,7 +131,7 @@ impl Generator {
     ) -> Result<Generator, TrainError> {
         check_processor()?;
         let parameters = lora.map_or(Parameters::None, Parameters::TrainedAdapters);
-        let decoder = Decoder::open(sizes, weights, parameters, &Device::flex())?;
+        let decoder = Decoder::open(sizes, weights, parameters, FloatDType::F32, &Device::flex())?;
         Ok(Generator {
             network: Network::Decoder(Box::new(decoder)),
             context: sizes.positions as usize,

@@ -12,14 +12,15 @@ use bonfire_spec::network::Decoder as Sizes;
 use bonfire_spec::spec::language_model::Lora;
 use burn::module::{Initializer, Module, Param};
 use burn::nn::{Dropout, DropoutConfig};
-use burn::tensor::{Device, Tensor, TensorData};
+use burn::tensor::{DType, Device, FloatDType, Tensor, TensorData};
 use bytes::Bytes;
 
 use self::files::{ADAPTER_NAMES, DecoderFile, EMBEDDINGS, OUTPUT};
+use crate::device::is_cpu;
 use crate::error::SavedError;
 use crate::kernels::{
-    Adapter, Bits, DropoutMask, FrozenLayer, Heads, KeptKeys, Rotation, add, frozen_linear,
-    packed_attention, rms_norm, select_rows, swiglu, trained_linear,
+    Adapter, Bits, DropoutMask, FrozenLayer, Heads, KeptKeys, PackedAttention, Rotation, add, cast,
+    dropout, frozen_linear, rms_norm, select_rows, swiglu, tensor_linear,
 };
 use crate::networks::net::{Net, NetInput, Pass};
 use crate::numbers::packing::Packed;
@@ -82,6 +83,12 @@ struct Dense {
     /// Is used if there is no `weight`.
     #[module(skip)]
     published: FrozenLayer,
+    /// The published weight and bias, if a GPU multiplies with them.
+    #[module(skip)]
+    on_gpu: Option<(Tensor<2>, Option<Tensor<1>>)>,
+    /// That of the factors of its products. All other values are in f32.
+    #[module(skip)]
+    format: FloatDType,
 }
 
 #[derive(Module, Debug)]
@@ -98,13 +105,14 @@ struct Norm {
     weight: Option<Param<Tensor<1>>>,
     /// Is used if there is no `weight`.
     #[module(skip)]
-    published: Vec<f32>,
+    published: Tensor<1>,
     #[module(skip)]
     epsilon: f32,
 }
 
 impl Decoder {
     /// - `file`: a published or exported file. The decoder shares its memory.
+    /// - `device`: gets the frozen tensors. Parameters are created on the CPU.
     ///
     /// # Errors
     /// The file lacks a tensor, or has it in another shape.
@@ -112,22 +120,37 @@ impl Decoder {
         sizes: &Sizes,
         file: &Bytes,
         parameters: Parameters,
+        format: FloatDType,
         device: &Device,
     ) -> Result<Decoder, SavedError> {
+        let cpu = Device::flex();
         let builder = Builder {
             sizes,
             bytes: file,
             file: DecoderFile::open(sizes, file)?,
             parameters,
-            device,
+            format,
+            cpu: if device.is_autodiff() {
+                cpu.autodiff()
+            } else {
+                cpu
+            },
+            device: device.clone().inner(),
         };
         let layers = (0..sizes.layers).map(|layer| builder.block(&format!("layers.{layer}")));
         Ok(Decoder {
-            embed_tokens: builder.dense(EMBEDDINGS, false)?,
+            embed_tokens: builder.dense(
+                EMBEDDINGS,
+                if sizes.is_tied {
+                    Role::Output
+                } else {
+                    Role::Table
+                },
+            )?,
             layers: layers.collect::<Result<_, _>>()?,
             norm: builder.norm("norm")?,
             lm_head: (!sizes.is_tied)
-                .then(|| builder.dense(OUTPUT, false))
+                .then(|| builder.dense(OUTPUT, Role::Output))
                 .transpose()?,
             heads: Heads {
                 of_queries: sizes.heads as usize,
@@ -156,7 +179,8 @@ impl Decoder {
         if let Some(kept) = &mut kept {
             kept.resize(self.layers.len(), KeptKeys::default());
         }
-        let rotation = Rotation::new(&self.frequencies, &input.positions);
+        let rotation = Rotation::new(&self.frequencies, &input.positions, device);
+        let packed_attention = PackedAttention::new(self.heads, &input.spans);
 
         let mut x = self.embed_tokens.rows(&input.tokens, device);
         for (index, block) in self.layers.iter().enumerate() {
@@ -175,7 +199,7 @@ impl Decoder {
                 attention.v_proj.forward(normed, bits),
             ];
             let kept = kept.as_mut().map(|kept| &mut kept[index]);
-            let mut attended = packed_attention(tensors, self.heads, &input.spans, kept);
+            let mut attended = packed_attention.apply(tensors, kept);
 
             // From here on, no token reads another one.
             if index + 1 == self.layers.len() {
@@ -232,16 +256,35 @@ impl NetInput for DecoderInput {
 
 impl Dense {
     fn forward(&self, x: Tensor<2>, bits: Bits) -> Tensor<2> {
-        if let Some(weight) = &self.weight {
-            return trained_linear(weight.val(), self.bias.as_ref().map(Param::val), x);
-        }
-        let adapter = self.lora.as_ref().map(|lora| Adapter {
-            a: lora.a.val(),
-            b: lora.b.val(),
-            scale: lora.scale,
-            dropout: DropoutMask::draw(&lora.dropout, &x.device()),
+        let x = cast(x, self.format);
+        let trained = self.weight.as_ref().map(|weight| {
+            let bias = self.bias.as_ref().map(|bias| self.rounded(bias));
+            (self.rounded(weight), bias)
         });
-        frozen_linear(&self.published, adapter, x, bits)
+        let Some((weight, bias)) = trained.or_else(|| self.on_gpu.clone()) else {
+            let adapter = self.lora.as_ref().map(|lora| Adapter {
+                a: self.rounded(&lora.a),
+                b: self.rounded(&lora.b),
+                scale: lora.scale,
+                dropout: DropoutMask::draw(&lora.dropout, &x.device()),
+            });
+            return cast(
+                frozen_linear(&self.published, adapter, x, bits),
+                FloatDType::F32,
+            );
+        };
+
+        let y = cast(tensor_linear(weight, bias, x.clone()), FloatDType::F32);
+        let Some(lora) = &self.lora else {
+            return y;
+        };
+        let narrow = tensor_linear(self.rounded(&lora.a), None, dropout(&lora.dropout, x));
+        let change = tensor_linear(self.rounded(&lora.b), None, narrow.mul_scalar(lora.scale));
+        y + cast(change, FloatDType::F32)
+    }
+
+    fn rounded<const D: usize>(&self, parameter: &Param<Tensor<D>>) -> Tensor<D> {
+        cast(parameter.val(), self.format)
     }
 
     fn rows(&self, rows: &[usize], device: &Device) -> Tensor<2> {
@@ -255,10 +298,20 @@ impl Dense {
 
 impl Norm {
     fn forward(&self, x: Tensor<2>) -> Tensor<2> {
-        let published = || Tensor::from_data(&self.published[..], &x.device().inner());
+        let published = || self.published.clone();
         let weight = self.weight.as_ref().map_or_else(published, Param::val);
         rms_norm(weight, self.epsilon, x)
     }
+}
+
+/// What the weights of a [`Dense`] are used for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// A layer of a block, which may have an adapter.
+    Hidden,
+    Output,
+    /// Only some of its rows are read.
+    Table,
 }
 
 struct Builder<'a> {
@@ -266,12 +319,14 @@ struct Builder<'a> {
     bytes: &'a Bytes,
     file: DecoderFile<'a>,
     parameters: Parameters,
-    device: &'a Device,
+    format: FloatDType,
+    cpu: Device,
+    device: Device,
 }
 
 impl Builder<'_> {
     fn block(&self, path: &str) -> Result<Block, SavedError> {
-        let dense = |name| self.dense(&format!("{path}.{name}"), true);
+        let dense = |name| self.dense(&format!("{path}.{name}"), Role::Hidden);
         let norm = |name| self.norm(&format!("{path}.{name}"));
         let head_norm = |name| self.sizes.has_head_norms.then(|| norm(name)).transpose();
         Ok(Block {
@@ -293,7 +348,8 @@ impl Builder<'_> {
         })
     }
 
-    fn dense(&self, path: &str, is_adapted: bool) -> Result<Dense, SavedError> {
+    fn dense(&self, path: &str, role: Role) -> Result<Dense, SavedError> {
+        let is_adapted = role == Role::Hidden;
         let weight = format!("{path}.weight");
         let bias = Some(format!("{path}.bias")).filter(|bias| self.file.has(bias));
         let tensor = self.file.tensor(&weight)?;
@@ -313,7 +369,15 @@ impl Builder<'_> {
             bias: None,
             lora: None,
             published,
+            on_gpu: None,
+            format: self.format,
         };
+        let is_frozen = !matches!(self.parameters, Parameters::All);
+        if is_frozen && role != Role::Table && !is_cpu(&self.device) {
+            let bias = bias.as_ref().map(|bias| self.on_gpu(bias, [outputs]));
+            dense.on_gpu = Some((self.on_gpu(&weight, [outputs, inputs])?, bias.transpose()?));
+        }
+
         let low_rank = |lora: Lora, [a, b]: [Param<Tensor<2>>; 2]| LowRank {
             a,
             b,
@@ -331,8 +395,8 @@ impl Builder<'_> {
             Parameters::NewAdapters(lora) if is_adapted => {
                 let rank = lora.rank as usize;
                 let max = (inputs as f64).sqrt().recip();
-                let a = Initializer::Uniform { min: -max, max }.init([rank, inputs], self.device);
-                let b = Initializer::Zeros.init([outputs, rank], self.device);
+                let a = Initializer::Uniform { min: -max, max }.init([rank, inputs], &self.cpu);
+                let b = Initializer::Zeros.init([outputs, rank], &self.cpu);
                 dense.lora = Some(low_rank(lora, [a, b]));
             }
             Parameters::TrainedAdapters(lora) if is_adapted => {
@@ -357,7 +421,7 @@ impl Builder<'_> {
             weight: is_trained
                 .then(|| self.parameter(&name, [published.len()]))
                 .transpose()?,
-            published,
+            published: Tensor::from_data(&published[..], &self.device),
             epsilon: self.sizes.epsilon as f32,
         })
     }
@@ -369,7 +433,19 @@ impl Builder<'_> {
     ) -> Result<Param<Tensor<D>>, SavedError> {
         self.file.check(name, &shape)?;
         let values = TensorData::new(self.file.floats(name)?, shape);
-        Ok(Param::from_tensor(Tensor::from_data(values, self.device)))
+        Ok(Param::from_tensor(Tensor::from_data(values, &self.cpu)))
+    }
+
+    fn on_gpu<const D: usize>(
+        &self,
+        name: &str,
+        shape: [usize; D],
+    ) -> Result<Tensor<D>, SavedError> {
+        let values = TensorData::new(self.file.floats(name)?, shape);
+        Ok(Tensor::from_data(
+            values,
+            (&self.device, DType::from(self.format)),
+        ))
     }
 }
 

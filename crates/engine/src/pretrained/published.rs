@@ -19,7 +19,7 @@ pub(super) const PART: &str = "model.safetensors";
 /// The key for `tokenizer.json` in the metadata of an exported file.
 const TOKENIZER: &str = "tokenizer";
 /// The tensors of the head in a checkpoint.
-const HEAD: [&str; 2] = ["head.weight", "head.bias"];
+pub(super) const HEAD: [&str; 2] = ["head.weight", "head.bias"];
 
 /// A tensor to be written: its type, its shape and its bytes.
 pub(super) type Written<'a> = (Dtype, Vec<usize>, Cow<'a, [u8]>);
@@ -58,7 +58,7 @@ fn permuted_shape(shape: &[usize], axes: &[usize]) -> Vec<usize> {
 
 /// The values of a tensor of at most four dimensions as f32, with these dimensions in another
 /// order.
-fn permuted(tensor: &TensorView<'_>, axes: &[usize]) -> Vec<u8> {
+pub(super) fn permuted(tensor: &TensorView<'_>, axes: &[usize]) -> Vec<u8> {
     let as_f32 = |dtype| {
         let data =
             TensorData::from_bytes_vec(tensor.data().to_vec(), tensor.shape().to_vec(), dtype);
@@ -107,7 +107,11 @@ impl<'a> PublishedFile<'a> {
     }
 
     /// - `shape`: the one that the tensor has here.
-    fn find(&self, name: &str, shape: &[usize]) -> Result<&(String, TensorView<'a>), SavedError> {
+    pub fn find(
+        &self,
+        name: &str,
+        shape: &[usize],
+    ) -> Result<&(String, TensorView<'a>), SavedError> {
         let part = PART;
         let expected = permuted_shape(shape, &published_axes(name, shape.len()));
         let name = name.to_owned();
@@ -143,7 +147,7 @@ impl<'a> PublishedFile<'a> {
 }
 
 /// The path, the plain name and the shape of each tensor. Their values are not created.
-fn tensors_of<B: Body>(body: &B) -> Vec<(String, String, Vec<usize>)> {
+pub(super) fn tensors_of<B: Body>(body: &B) -> Vec<(String, String, Vec<usize>)> {
     #[derive(Default)]
     struct Shapes {
         path: Vec<String>,

@@ -79,7 +79,7 @@ impl ImageEncoder {
 /// without `align_corners`.
 ///
 /// Source: Keys 1981, "Cubic convolution interpolation for digital image processing", equation 4.
-fn bicubic(from: usize, to: usize) -> Vec<f32> {
+pub(super) fn bicubic(from: usize, to: usize) -> Vec<f32> {
     const A: f64 = -0.75;
     let mut weights = vec![0.0; to * from];
     for (at, row) in weights.chunks_exact_mut(from).enumerate() {

@@ -20,6 +20,7 @@ use crate::networks::module;
 use crate::networks::net::Net;
 use crate::numbers::blocks::{Block, SharedValues};
 use crate::numbers::flat::Entry;
+use crate::numbers::packing::passes;
 use crate::numbers::random::hash;
 use crate::optimise::optimizer::{Rule, SharedState, state_names};
 use crate::train::codec;
@@ -95,6 +96,40 @@ impl<N: Net> GpuTrainer<N> {
         Ok(())
     }
 
+    fn add_pass(
+        &mut self,
+        step: u64,
+        shard: u32,
+        batch: Batch,
+        want_loss: bool,
+    ) -> Result<(), TrainError> {
+        let rows = batch.rows as f32;
+        let counts = &mut self.accumulated;
+        let pass = self.model_step.backward(step, shard, batch, counts)?;
+        let new = DeviceSums {
+            gradient: flat::gradient(self.model_step.net()?, pass.gradients, &self.device),
+            parameters: self.parameters(),
+            statistics: (!pass.statistics.is_empty())
+                .then(|| Tensor::cat(pass.statistics, 0).mul_scalar(rows)),
+            first_chunk: Vec::new(),
+        };
+        end_fusion(&self.device);
+
+        self.accumulated.unread.push(pass.output);
+        if want_loss {
+            self.accumulated.count_unread(&self.model_step.info, None)?;
+        } else {
+            self.accumulated.unread.shrink(&self.model_step.info);
+        }
+        end_fusion(&self.device);
+
+        match &mut self.accumulated.on_device {
+            Some(sums) => sums.add(new),
+            none => *none = Some(new),
+        }
+        Ok(())
+    }
+
     /// The model with its current running statistics.
     fn for_predictions(&mut self) -> Result<&ModelStep<N>, TrainError> {
         if let Some(buffers) = self.buffers.as_ref().filter(|_| N::UPDATES_BUFFERS) {
@@ -155,31 +190,8 @@ impl<N: Net> GradientTrainer for GpuTrainer<N> {
         batch: Batch,
         want_loss: bool,
     ) -> Result<(), TrainError> {
-        let rows = batch.rows as f32;
-        let counts = &mut self.accumulated;
-        let pass = self.model_step.backward(step, shard, batch, counts)?;
-        let new = DeviceSums {
-            gradient: flat::gradient(self.model_step.net()?, pass.gradients, &self.device),
-            parameters: self.parameters(),
-            statistics: (!pass.statistics.is_empty())
-                .then(|| Tensor::cat(pass.statistics, 0).mul_scalar(rows)),
-            first_chunk: Vec::new(),
-        };
-        end_fusion(&self.device);
-
-        self.accumulated.unread.push(pass.output);
-        if want_loss {
-            self.accumulated.count_unread(&self.model_step.info, None)?;
-        } else {
-            self.accumulated.unread.shrink(&self.model_step.info);
-        }
-        end_fusion(&self.device);
-
-        match &mut self.accumulated.on_device {
-            Some(sums) => sums.add(new),
-            none => *none = Some(new),
-        }
-        Ok(())
+        let mut passes = passes(batch).into_iter();
+        passes.try_for_each(|batch| self.add_pass(step, shard, batch, want_loss))
     }
 
     fn take_shard(&mut self, into: &mut ShardGradient) -> Result<(), TrainError> {

@@ -79,10 +79,10 @@ impl UnreadPasses {
     /// [`TrainError::Backend`] if the device cannot be read.
     pub fn read(mut self, model: &ModelInfo) -> Result<StepReport, TrainError> {
         self.summarise(model);
-        let targets: usize = self.summaries.iter().map(|summary| summary.targets).sum();
+        let rows: usize = self.summaries.iter().map(|summary| summary.rows).sum();
         let mut counts = ShardGradient {
             weight: self.summaries.iter().map(|summary| summary.weight).sum(),
-            samples: (targets / model.loss_function.targets_per_row()) as u64,
+            samples: rows as u64,
             unread: self,
             ..ShardGradient::default()
         };
@@ -146,6 +146,7 @@ struct Summary {
     parts: Vec<Tensor<1>>,
     /// Number of values in `parts`.
     length: usize,
+    rows: usize,
     targets: usize,
     /// See [`ShardGradient::weight`].
     weight: f64,
@@ -157,6 +158,13 @@ struct Summary {
 impl Summary {
     fn of(pass: PassOutput, model: &ModelInfo) -> Summary {
         let targets = target_count(&pass.batch_target);
+        let rows = match &pass.batch_target {
+            // Some positions may have no target.
+            BatchTarget::Tokens(positions) => {
+                positions.len() / model.loss_function.targets_per_row()
+            }
+            _ => targets,
+        };
         let weight = model.loss_function.weight(&pass.batch_target);
         let custom_loss = pass.custom_loss.clone();
         let loss = custom_loss.unwrap_or_else(|| pass.task_loss(model));
@@ -173,6 +181,7 @@ impl Summary {
         Summary {
             length: 1 + for_metrics.dims()[0],
             parts: vec![loss, for_metrics],
+            rows,
             targets,
             weight,
             batch_target: match pass.batch_target {

@@ -1,11 +1,13 @@
-//! Writes a pretrained language model as a folder that transformers or PEFT loads.
+//! Writes a pretrained model as a folder that transformers or PEFT loads.
+
+mod classifier;
 
 use std::path::Path;
 
 use bonfire_client::{Error, cannot_write};
 use bonfire_data::TextFormat;
-use bonfire_domain::network::{CONFIG, GENERATION_CONFIG, TOKENIZER_CONFIG};
-use bonfire_domain::spec::ModelSpec;
+use bonfire_domain::network::{Architecture, CONFIG, Decoder, GENERATION_CONFIG, TOKENIZER_CONFIG};
+use bonfire_domain::spec::{ModelSpec, PretrainedSpec, Spec};
 use bonfire_engine::pretrained::{adapter_weights, merged_weights};
 use serde_json::{Map, Value, json};
 
@@ -22,37 +24,79 @@ pub enum Library {
 /// The library cannot load such a model, the folder exists, or it cannot be written.
 pub fn export(trained: &TrainedModel, library: Library, to: &Path) -> Result<(), Error> {
     let spec = trained.spec()?;
-    let (ModelSpec::Pretrained(model), Some(decoder)) = (&spec.model, spec.model.decoder()) else {
-        let text = format!(
-            "{} is no pretrained language model, and only those have this format",
-            trained.name
-        );
-        return Err(Error::invalid(text).hint("use --format pytorch"));
+    let refusal = |why: &str, format: &str| {
+        let failure = Error::invalid(format!("{} {why}", trained.name));
+        failure.hint(format!("use --format {format}"))
     };
-    let staging = folder_beside(to)?;
-    let folder = staging.path().join("model");
-    std::fs::create_dir(&folder).map_err(cannot_write(to))?;
-    let write = |name: &str, bytes: &[u8]| {
-        std::fs::write(folder.join(name), bytes).map_err(cannot_write(to))
+    let (ModelSpec::Pretrained(model), Some(network)) = (&spec.model, spec.model.network()) else {
+        return Err(refusal(
+            "is no pretrained model, and only those have this format",
+            "pytorch",
+        ));
     };
-    let write_json = |name: &str, value: &Value| write(name, format!("{value:#}\n").as_bytes());
 
+    let staging = folder_beside(to)?;
+    let path = staging.path().join("model");
+    std::fs::create_dir(&path).map_err(cannot_write(to))?;
+    let folder = Folder { path: &path, to };
+    let architecture = &network.architecture;
+    match (architecture, architecture.transformers_config()) {
+        (Architecture::Decoder(decoder), _) => {
+            write_decoder(trained, &spec, model, decoder, library, folder)?
+        }
+        (_, None) => {
+            return Err(refusal(
+                "is a network of timm, which loads bonfire's own file",
+                "bonfire",
+            ));
+        }
+        _ if library == Library::Peft => return Err(refusal("has no adapters", "transformers")),
+        (_, Some(config)) => classifier::write(trained, architecture, &config, folder)?,
+    }
+    std::fs::rename(path, to).map_err(cannot_write(to))
+}
+
+/// A folder that will be renamed `to`.
+#[derive(Clone, Copy)]
+struct Folder<'a> {
+    path: &'a Path,
+    to: &'a Path,
+}
+
+impl Folder<'_> {
+    fn write(self, name: &str, bytes: &[u8]) -> Result<(), Error> {
+        std::fs::write(self.path.join(name), bytes).map_err(cannot_write(self.to))
+    }
+
+    fn write_json(self, name: &str, value: &Value) -> Result<(), Error> {
+        self.write(name, format!("{value:#}\n").as_bytes())
+    }
+}
+
+fn write_decoder(
+    trained: &TrainedModel,
+    spec: &Spec,
+    model: &PretrainedSpec,
+    decoder: &Decoder,
+    library: Library,
+    folder: Folder<'_>,
+) -> Result<(), Error> {
     let files = trained.text_files()?;
-    write("tokenizer.json", files.tokenizer.as_bytes())?;
-    write_json(TOKENIZER_CONFIG, &with(&files.tokenizer_config, []))?;
+    folder.write("tokenizer.json", files.tokenizer.as_bytes())?;
+    folder.write_json(TOKENIZER_CONFIG, &with(&files.tokenizer_config, []))?;
     if let Some(template) = &files.template {
-        write("chat_template.jinja", template.as_bytes())?;
+        folder.write("chat_template.jinja", template.as_bytes())?;
     }
 
     match (library, spec.model.lora()) {
         (Library::Transformers, lora) => {
             let weights = merged_weights(decoder, lora, &trained.weights);
-            write(
+            folder.write(
                 "model.safetensors",
                 &weights.map_err(|e| trained.unusable(e))?,
             )?;
             let float = json!("float32");
-            write_json(
+            folder.write_json(
                 CONFIG,
                 &with(
                     &files.config,
@@ -64,11 +108,11 @@ pub fn export(trained: &TrainedModel, library: Library, to: &Path) -> Result<(),
                 ("eos_token_id", json!(format.ends())),
                 ("_from_model_config", json!(false)),
             ];
-            write_json(GENERATION_CONFIG, &with(&files.generation_config, ends))?;
+            folder.write_json(GENERATION_CONFIG, &with(&files.generation_config, ends))?;
         }
         (Library::Peft, Some(lora)) => {
             let weights = adapter_weights(decoder, &trained.weights);
-            write(
+            folder.write(
                 "adapter_model.safetensors",
                 &weights.map_err(|e| trained.unusable(e))?,
             )?;
@@ -86,7 +130,7 @@ pub fn export(trained: &TrainedModel, library: Library, to: &Path) -> Result<(),
                 "bias": "none",
                 "inference_mode": true,
             });
-            write_json("adapter_config.json", &config)?;
+            folder.write_json("adapter_config.json", &config)?;
         }
         (Library::Peft, None) => {
             let text = format!(
@@ -96,7 +140,7 @@ pub fn export(trained: &TrainedModel, library: Library, to: &Path) -> Result<(),
             return Err(Error::invalid(text).hint("use --format transformers"));
         }
     }
-    std::fs::rename(folder, to).map_err(cannot_write(to))
+    Ok(())
 }
 
 /// A file of settings with some other values.

@@ -1,10 +1,13 @@
 //! A trained language model that reads and writes texts.
 
+use std::sync::Arc;
+
 use bonfire_client::Error;
 use bonfire_data::{Content, TextFiles, TextFormat};
 use bonfire_domain::dataset::OutputShape;
 use bonfire_engine::pretrained::tokenizer_of;
 use bonfire_engine::{Generator, Sampling};
+use serde::Serialize;
 
 use super::{TrainedModel, cannot_predict};
 
@@ -14,7 +17,7 @@ const TOKENS: usize = 1_024;
 
 pub struct LanguageModel {
     pub generator: Generator,
-    pub texts: Texts,
+    pub texts: Arc<Texts>,
 }
 
 /// How a model's texts are written as tokens.
@@ -28,11 +31,12 @@ pub enum Texts {
     },
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Answer {
     pub text: String,
     pub tokens: usize,
     /// Whether the model would have gone on. A model of bytes knows no end, so this is never set.
+    #[serde(rename = "cut")]
     pub is_cut: bool,
 }
 
@@ -68,7 +72,7 @@ impl TrainedModel {
         let generator = Generator::open(&spec, &columns.input, &columns.output, &self.weights);
         Ok(LanguageModel {
             generator: generator.map_err(|e| self.unusable(e))?,
-            texts,
+            texts: Arc::new(texts),
         })
     }
 }
@@ -100,7 +104,7 @@ impl Texts {
         Ok(tokens)
     }
 
-    fn decode(&self, tokens: &[u32]) -> String {
+    pub fn decode(&self, tokens: &[u32]) -> String {
         match self {
             Texts::Tokens { format, .. } => format.decode(tokens),
             Texts::Bytes => {
@@ -112,51 +116,47 @@ impl Texts {
 }
 
 impl LanguageModel {
-    /// - `limit`: the most tokens of an answer.
-    /// - `show`: gets each new piece of a single answer, and returns whether to go on.
+    /// Answers each prompt with at most its number of tokens, or with the default number.
+    ///
+    /// - `goes_on`: gets the index of a prompt and the tokens of its answer so far.
     ///
     /// # Errors
     /// The model fails.
     pub fn answer(
         &mut self,
-        prompts: &[Vec<u32>],
-        limit: Option<usize>,
+        prompts: Vec<(Vec<u32>, Option<usize>)>,
         sampling: Sampling,
-        mut show: Option<&mut dyn FnMut(&str) -> bool>,
+        goes_on: &mut dyn FnMut(usize, &[u32]) -> bool,
     ) -> Result<Vec<Answer>, Error> {
-        let texts = &self.texts;
-        let (ends, positions, limit) = match texts {
-            Texts::Bytes => (&[][..], usize::MAX, limit.unwrap_or(BYTES)),
+        let (ends, positions, usual) = match &*self.texts {
+            Texts::Bytes => (&[][..], usize::MAX, BYTES),
             Texts::Tokens {
                 format, positions, ..
-            } => (format.ends(), *positions, limit.unwrap_or(TOKENS)),
+            } => (format.ends(), *positions, TOKENS),
         };
+        let limited = |(prompt, limit): (Vec<u32>, Option<usize>)| {
+            let limit = limit.unwrap_or(usual).min(positions - prompt.len());
+            (prompt, limit)
+        };
+        let (prompts, limits): (Vec<_>, Vec<_>) = prompts.into_iter().map(limited).unzip();
 
         let mut written = vec![Vec::new(); prompts.len()];
         let mut is_cut = vec![!ends.is_empty(); prompts.len()];
-        let mut shown = 0;
         let mut take = |index: usize, token: u32| {
             if ends.contains(&token) {
                 is_cut[index] = false;
                 return false;
             }
             written[index].push(token);
-            let mut goes_on = prompts[index].len() + written[index].len() < positions;
-            if let Some(show) = &mut show {
-                // The next token may complete the last character.
-                let text = texts.decode(&written[index]);
-                let whole = text.trim_end_matches(char::REPLACEMENT_CHARACTER);
-                goes_on &= show(whole.get(shown..).unwrap_or_default());
-                shown = shown.max(whole.len());
-            }
-            goes_on
+            goes_on(index, &written[index]) && written[index].len() < limits[index]
         };
+        let longest = limits.iter().copied().max().unwrap_or(0);
         self.generator
-            .generate(prompts, limit, sampling, &mut take)
+            .generate(&prompts, longest, sampling, &mut take)
             .map_err(cannot_predict)?;
 
         let answer = |(tokens, is_cut): (Vec<u32>, bool)| Answer {
-            text: texts.decode(&tokens),
+            text: self.texts.decode(&tokens),
             tokens: tokens.len(),
             is_cut,
         };

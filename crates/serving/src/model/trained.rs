@@ -12,6 +12,7 @@ use bonfire_data::{ImportOptions, ModelColumns, Tokenizer};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{Encoding, OutputShape};
 use bonfire_domain::description::{ModelDescription, ModelFormat};
+use bonfire_domain::network::CONFIG;
 use bonfire_domain::spec::{DataSpec, Reading, Spec};
 use bonfire_domain::view::TrialDocument;
 use bonfire_engine::Predictor;
@@ -96,6 +97,14 @@ impl TrainedModel {
             std::fs::read(&path)
                 .map_err(|e| Error::not_found(format!("cannot read {}: {e}", path.display())))
         };
+        if !weights.with_extension("json").exists() && weights.with_file_name(CONFIG).exists() {
+            let failure = Error::invalid(format!(
+                "{name} is a model for transformers, not an export for bonfire"
+            ));
+            return Err(failure.hint(
+                "name its sweep, or export it without --format; to tune it, put it into model.name",
+            ));
+        }
         let description = read(weights.with_extension("json"))?;
         let mut description: ModelDescription = serde_json::from_slice(&description)
             .map_err(|e| Error::failed(format!("the description of {name} cannot be read: {e}")))?;
@@ -175,9 +184,15 @@ impl TrainedModel {
     pub fn check_servable(&self) -> Result<(), Error> {
         if self.is_program() {
             self.serve_command().map(drop)
+        } else if self.writes_texts() {
+            self.language_model().map(drop)
         } else {
-            self.predictor(&self.labelled_columns()?).map(drop)
+            self.predictor(&self.columns()?).map(drop)
         }
+    }
+
+    pub fn writes_texts(&self) -> bool {
+        self.description.output.iter().any(OutputShape::is_text)
     }
 
     /// The command that serves the saved files.

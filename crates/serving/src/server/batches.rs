@@ -8,18 +8,19 @@ use bonfire_data::{ModelColumns, RequestEncoder};
 use bonfire_domain::dataset::{Encoding, OutputShape};
 use bonfire_domain::meaning::Categories;
 use bonfire_engine::{Batch, BatchInput, BatchTarget, FastPredictor, Predictor};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use tokio::sync::{RwLock, Semaphore, mpsc, oneshot};
 
 use super::Problem;
+use super::answers::{self, Answerer};
 use super::features::JoinedViews;
 use super::monitor::Monitor;
 use super::program::Program;
-use super::versions::VersionId;
+use super::versions::{Prediction, VersionId};
 use crate::model::{ClassRule, TrainedModel, width};
 
 /// Maximum number of waiting requests.
-const QUEUE_MAX: usize = 1_024;
+pub const QUEUE_MAX: usize = 1_024;
 /// Maximum number of requests whose images are decoded at the same time. A small one may need
 /// hundreds of megabytes.
 const ENCODING_MAX: usize = 4;
@@ -53,29 +54,8 @@ pub struct ModelMetadata {
     pub rule: ClassRule,
     /// Index and name of the positive class.
     pub positive: Option<(usize, String)>,
-    /// `None` for a program, which gets the rows as they are.
+    /// `None` for a program or a language model, which get the rows as they are.
     pub encoder: Option<Arc<RequestEncoder>>,
-}
-
-impl ModelMetadata {
-    /// Predictions as JSON, one for each row.
-    pub fn predictions(&self, values: &[f64]) -> Vec<Value> {
-        let OutputShape::Classes { names, .. } = &self.columns.output else {
-            return values
-                .iter()
-                .map(|value| json!({ "value": value }))
-                .collect();
-        };
-        let row = |row: &[f64]| {
-            let probabilities: Map<_, _> = names
-                .iter()
-                .zip(row)
-                .map(|(name, p)| (name.clone(), json!(p)))
-                .collect();
-            json!({ "class": names[self.rule.class(row)], "probabilities": probabilities })
-        };
-        values.chunks(names.len().max(1)).map(row).collect()
-    }
 }
 
 /// Why rows could not be predicted.
@@ -83,6 +63,12 @@ pub enum PredictError {
     QueueFull,
     Timeout,
     Failed(String),
+}
+
+impl PredictError {
+    pub fn crashed() -> PredictError {
+        PredictError::Failed("the model has crashed: restart the server".to_owned())
+    }
 }
 
 /// Rows in the form that the model needs.
@@ -115,10 +101,21 @@ pub struct BatchLimits {
 /// A model that predicts on its own thread, which ends with the last clone.
 #[derive(Clone)]
 pub struct ServedModel {
+    queue: Queue,
+    pub model: Arc<ModelMetadata>,
+}
+
+#[derive(Clone)]
+enum Queue {
+    Rows(Batches),
+    Prompts(Answerer),
+}
+
+#[derive(Clone)]
+struct Batches {
     requests: mpsc::Sender<QueuedRequest>,
     /// Predicts a few rows without the thread.
     quick: Option<Arc<FastPredictor>>,
-    pub model: Arc<ModelMetadata>,
 }
 
 impl ServedModel {
@@ -129,13 +126,24 @@ impl ServedModel {
         limits: BatchLimits,
         reporter: Reporter,
     ) -> Result<ServedModel, Error> {
-        let (engine, columns) = if trained.is_program() {
+        let (queue, columns) = if trained.is_program() {
             let program = Program::start(trained, reporter)?;
             let columns = program.columns.clone();
-            (Engine::Program(Box::new(program)), columns)
+            let engine = Engine::Program(Box::new(program));
+            (
+                Queue::Rows(Batches::start(engine, &columns, limits)?),
+                columns,
+            )
+        } else if trained.writes_texts() {
+            let answerer = Answerer::start(trained.language_model()?)?;
+            (Queue::Prompts(answerer), answers::columns())
         } else {
-            let columns = trained.labelled_columns()?;
-            (Engine::Weights(trained.predictor(&columns)?), columns)
+            let columns = trained.columns()?;
+            let engine = Engine::Weights(trained.predictor(&columns)?);
+            (
+                Queue::Rows(Batches::start(engine, &columns, limits)?),
+                columns,
+            )
         };
 
         let version = trained.version.clone().unwrap_or_else(|| "1".to_owned());
@@ -157,36 +165,67 @@ impl ServedModel {
                     columns.output.classes()[positive.class].clone(),
                 )
             }),
-            encoder: (!trained.is_program())
+            encoder: (!trained.is_program() && !trained.writes_texts())
                 .then(|| Arc::new(RequestEncoder::new(columns.clone()))),
             columns,
             version,
         });
 
+        Ok(ServedModel { queue, model })
+    }
+
+    pub async fn predict(&self, rows: Rows) -> Result<Prediction, Problem> {
+        let mut prediction = Prediction {
+            model: Arc::clone(&self.model),
+            values: Vec::new(),
+            answers: Vec::new(),
+            notes: Vec::new(),
+        };
+        match &self.queue {
+            Queue::Rows(batches) => {
+                (prediction.values, prediction.notes) = batches.predict(&self.model, rows).await?;
+            }
+            Queue::Prompts(answerer) => prediction.answers = answerer.answer(rows).await?,
+        }
+        Ok(prediction)
+    }
+}
+
+/// Starts the thread of a model.
+pub fn start_thread(work: impl FnOnce() + Send + 'static) -> Result<(), Error> {
+    let started = std::thread::Builder::new()
+        .name("model".into())
+        .spawn(move || {
+            let _running = THREADS.blocking_read();
+            work();
+        });
+    started
+        .map(drop)
+        .map_err(|e| Error::failed(format!("cannot start a thread: {e}")))
+}
+
+impl Batches {
+    fn start(
+        engine: Engine,
+        columns: &ModelColumns,
+        limits: BatchLimits,
+    ) -> Result<Batches, Error> {
         let quick = match &engine {
             Engine::Weights(predictor) => predictor.fast(),
             Engine::Program(_) => None,
         };
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
-        let width = width(&model.columns.output);
-        std::thread::Builder::new()
-            .name("model".into())
-            .spawn(move || {
-                let _running = THREADS.blocking_read();
-                run_batches(engine, width, queue, limits);
-            })
-            .map_err(|e| Error::failed(format!("cannot start a thread: {e}")))?;
-
-        Ok(ServedModel {
-            requests,
-            quick,
-            model,
-        })
+        let width = width(&columns.output);
+        start_thread(move || run_batches(engine, width, queue, limits))?;
+        Ok(Batches { requests, quick })
     }
 
     /// Predicts some rows, and counts them for monitoring. Also returns notes about their values.
-    pub async fn predict(&self, mut rows: Rows) -> Result<(Vec<f64>, Vec<String>), Problem> {
-        let model = &self.model;
+    async fn predict(
+        &self,
+        model: &ModelMetadata,
+        mut rows: Rows,
+    ) -> Result<(Vec<f64>, Vec<String>), Problem> {
         let count = rows.len();
         let notes = match &model.encoder {
             Some(encoder) => encoder.read(&mut rows),
@@ -215,7 +254,8 @@ impl ServedModel {
             }
             Some(encoder) => {
                 ModelInput::Encoded(if model.columns.encodings.iter().any(Encoding::is_slow) {
-                    encode_slowly(Arc::clone(encoder), rows).await?
+                    let encoder = Arc::clone(encoder);
+                    encode_slowly(move || encoder.encode(rows).map_err(|e| e.to_string())).await?
                 } else {
                     encoder
                         .encode(rows)
@@ -243,9 +283,7 @@ impl ServedModel {
             .map_err(|_| PredictError::QueueFull)?;
         match tokio::time::timeout(PREDICT_TIMEOUT, received).await {
             Ok(Ok(received)) => received.map_err(PredictError::Failed),
-            Ok(Err(_)) => Err(PredictError::Failed(
-                "the model has crashed: restart the server".to_owned(),
-            )),
+            Ok(Err(_)) => Err(PredictError::crashed()),
             Err(_) => Err(PredictError::Timeout),
         }
     }
@@ -253,19 +291,21 @@ impl ServedModel {
 
 /// Decodes images, divides texts into tokens and applies the networks of `data.embed` on another
 /// thread, so that the server stays responsive.
-async fn encode_slowly(encoder: Arc<RequestEncoder>, rows: Rows) -> Result<Batch, Problem> {
+pub async fn encode_slowly<T: Send + 'static>(
+    encode: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, Problem> {
     static TURNS: Semaphore = Semaphore::const_new(ENCODING_MAX);
     let turn = tokio::time::timeout(PREDICT_TIMEOUT, TURNS.acquire())
         .await
         .map_err(|_| PredictError::Timeout)?;
     let encoded = tokio::task::spawn_blocking(move || {
         let _turn = turn;
-        encoder.encode(rows)
+        encode()
     });
     let encoded = encoded
         .await
         .map_err(|e| PredictError::Failed(e.to_string()))?;
-    encoded.map_err(|e| Problem::bad_request(e.to_string()))
+    encoded.map_err(Problem::bad_request)
 }
 
 fn run_batches(
@@ -366,6 +406,8 @@ fn concat(batches: Vec<Batch>) -> Batch {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

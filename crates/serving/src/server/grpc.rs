@@ -202,19 +202,13 @@ impl GrpcInferenceService for Server {
         let current = &versions.current.model;
         let infer = read(request, &current.columns).map_err(Problem::bad_request)?;
         let rows = infer.rows(current).map_err(Problem::bad_request)?;
-        let Prediction {
-            model,
-            values,
-            notes,
-        } = versions.predict(rows).await?;
+        let prediction = versions.predict(rows).await?;
 
         if let Some(id) = infer.id.as_ref().filter(|id| !id.is_empty()) {
-            self.recent.put(id, &model, &values);
+            self.recent.put(id, &prediction);
         }
 
-        let tensors = infer
-            .outputs(&model, &values)
-            .map_err(Problem::bad_request)?;
+        let tensors = infer.outputs(&prediction).map_err(Problem::bad_request)?;
         // Some clients read numbers only from the raw contents.
         let raw_output_contents = tensors
             .iter()
@@ -232,6 +226,7 @@ impl GrpcInferenceService for Server {
             ..InferOutputTensor::default()
         };
 
+        let Prediction { model, notes, .. } = prediction;
         let mut parameters = BTreeMap::new();
         if !notes.is_empty() {
             let parameter_choice = Some(ParameterChoice::StringParam(notes.join("\n")));

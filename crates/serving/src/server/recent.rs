@@ -11,6 +11,7 @@ use bonfire_proto::bodies::Quality;
 use serde_json::Value;
 
 use super::batches::ModelMetadata;
+use super::versions::Prediction;
 
 /// Maximum number of rows that are remembered.
 pub const ROWS_MAX: usize = 1_000_000;
@@ -33,13 +34,16 @@ struct Entries {
 pub struct Recent(Mutex<Entries>);
 
 impl Recent {
-    pub fn put(&self, request: &str, model: &Arc<ModelMetadata>, predictions: &[f64]) {
+    pub fn put(&self, request: &str, prediction: &Prediction) {
+        let model = &prediction.model;
         let rows = match &model.columns.output {
             OutputShape::Classes { names, .. } => {
-                let rows = predictions.chunks(names.len().max(1));
+                let rows = prediction.values.chunks(names.len().max(1));
                 rows.map(|row| model.rule.class(row) as f64).collect()
             }
-            _ => predictions.to_vec(),
+            OutputShape::Value { .. } => prediction.values.clone(),
+            // Texts have no labels.
+            _ => return,
         };
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         entries.rows += rows.len();

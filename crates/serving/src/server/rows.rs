@@ -12,7 +12,6 @@ use serde_json::{Map, Value, json};
 use super::body::Unpacked;
 use super::limits::{self, Limited, RequestId};
 use super::tensors::read::bytes_value;
-use super::versions::Prediction;
 use super::{Problem, Server, features, recent};
 
 pub(super) async fn predict(
@@ -54,11 +53,7 @@ pub(super) async fn predict(
     }
 
     features::fill(fleet, &versions.current.model, &mut rows).await?;
-    let Prediction {
-        model,
-        values,
-        notes,
-    } = versions.predict_each(rows, of_candidate).await?;
+    let prediction = versions.predict_each(rows, of_candidate).await?;
 
     let id = match id.0 {
         Some(id) if !id.is_empty() => id,
@@ -67,17 +62,17 @@ pub(super) async fn predict(
             format!("{}-{number}", server.id_prefix)
         }
     };
-    server.recent.put(&id, &model, &values);
+    server.recent.put(&id, &prediction);
 
     let mut response = json!({
         "id": id,
         "model": &*server.name,
-        "version": model.version,
-        "predictions": model.predictions(&values),
+        "version": prediction.model.version,
+        "predictions": prediction.as_json(),
     });
 
-    if !notes.is_empty() {
-        response["notes"] = notes.into();
+    if !prediction.notes.is_empty() {
+        response["notes"] = prediction.notes.into();
     }
 
     Ok(Json(response))

@@ -14,6 +14,7 @@ use serde_json::{Map, Value, json};
 use self::read::size;
 use super::batches::ModelMetadata;
 use super::versions::Prediction;
+use crate::model::language::Answer;
 use crate::model::width;
 
 /// Maximum number of requested outputs. A model has at most two, and each repetition is a copy.
@@ -105,12 +106,8 @@ impl InferRequest {
     ///
     /// # Errors
     /// The model does not have one of them.
-    pub fn outputs(
-        &self,
-        model: &ModelMetadata,
-        predictions: &[f64],
-    ) -> Result<Vec<(Tensor, bool)>, String> {
-        let all = output_tensors(model, predictions);
+    pub fn outputs(&self, prediction: &Prediction) -> Result<Vec<(Tensor, bool)>, String> {
+        let all = output_tensors(&prediction.model, &prediction.values, &prediction.answers);
         if self.outputs.is_empty() {
             let all = all.into_iter().map(|tensor| (tensor, self.is_binary));
             return Ok(all.collect());
@@ -139,7 +136,7 @@ impl InferRequest {
         prediction: &Prediction,
     ) -> Result<(Vec<u8>, Option<usize>), String> {
         let model = &prediction.model;
-        let selected = self.outputs(model, &prediction.values)?;
+        let selected = self.outputs(prediction)?;
         let mut tail = Vec::new();
         let mut outputs = Vec::new();
         let any_binary = selected.iter().any(|(_, binary)| *binary);
@@ -191,6 +188,7 @@ pub fn encode(tensor: &Tensor) -> Vec<u8> {
                 bytes.extend((text.len() as u32).to_le_bytes());
                 bytes.extend(text.as_bytes());
             }
+            Value::Bool(is_set) => bytes.push(u8::from(*is_set)),
             value if tensor.datatype == "FP64" => {
                 bytes.extend(value.as_f64().unwrap_or(f64::NAN).to_le_bytes());
             }
@@ -200,8 +198,8 @@ pub fn encode(tensor: &Tensor) -> Vec<u8> {
     bytes
 }
 
-/// The predictions as tensors: `class` and `probabilities`, or `value`.
-pub fn output_tensors(model: &ModelMetadata, predictions: &[f64]) -> Vec<Tensor> {
+/// The predictions as tensors: `class` and `probabilities`, `value`, or `text` and `cut`.
+fn output_tensors(model: &ModelMetadata, predictions: &[f64], answers: &[Answer]) -> Vec<Tensor> {
     let rows = predictions.len() / width(&model.columns.output).max(1);
     let tensor = |name: &str, datatype: &str, shape: Vec<usize>, data: Vec<Value>| Tensor {
         name: name.to_owned(),
@@ -217,6 +215,20 @@ pub fn output_tensors(model: &ModelMetadata, predictions: &[f64]) -> Vec<Tensor>
             vec![
                 tensor("class", "BYTES", vec![rows], classes),
                 tensor("probabilities", "FP32", vec![rows, names.len()], numbers),
+            ]
+        }
+        output if output.is_text() => {
+            let of_each = |name, datatype, value: fn(&Answer) -> Value| {
+                tensor(
+                    name,
+                    datatype,
+                    vec![answers.len()],
+                    answers.iter().map(value).collect(),
+                )
+            };
+            vec![
+                of_each("text", "BYTES", |answer| json!(answer.text)),
+                of_each("cut", "BOOL", |answer| json!(answer.is_cut)),
             ]
         }
         output if output.needs_f64() => vec![tensor("value", "FP64", vec![rows], numbers)],
@@ -248,7 +260,7 @@ pub fn metadata(name: &str, model: &ModelMetadata) -> Value {
         json!({ "name": tensor.name, "datatype": tensor.datatype, "shape": shape })
     };
     let row = vec![0.0; width(&model.columns.output)];
-    let outputs = output_tensors(model, &row).into_iter().map(output);
+    let outputs = output_tensors(model, &row, &[]).into_iter().map(output);
     json!({
         "name": name,
         "versions": [model.version],

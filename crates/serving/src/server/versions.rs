@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::dataset::OutputShape;
 use bonfire_proto::bodies::{Counts, FailedRequest, Version};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::Problem;
 use super::batches::{ModelMetadata, ServedModel};
 use super::limits::check_rows;
+use crate::model::language::Answer;
 
 /// A version only counts as slower if the difference is larger than this.
 const DELAY_MIN: Duration = Duration::from_millis(2);
@@ -48,8 +49,36 @@ pub struct Versions {
 pub struct Prediction {
     pub model: Arc<ModelMetadata>,
     pub values: Vec<f64>,
+    /// A language model has these instead of values.
+    pub answers: Vec<Answer>,
     /// About columns whose values are unknown, far out or missing.
     pub notes: Vec<String>,
+}
+
+impl Prediction {
+    /// One for each row.
+    pub fn as_json(&self) -> Vec<Value> {
+        let names = match &self.model.columns.output {
+            OutputShape::Classes { names, .. } => names,
+            OutputShape::Value { .. } => {
+                return self
+                    .values
+                    .iter()
+                    .map(|value| json!({ "value": value }))
+                    .collect();
+            }
+            _ => return self.answers.iter().map(|answer| json!(answer)).collect(),
+        };
+        let row = |row: &[f64]| {
+            let probabilities: Map<_, _> = names
+                .iter()
+                .zip(row)
+                .map(|(name, p)| (name.clone(), json!(p)))
+                .collect();
+            json!({ "class": names[self.model.rule.class(row)], "probabilities": probabilities })
+        };
+        self.values.chunks(names.len().max(1)).map(row).collect()
+    }
 }
 
 /// A new version that gets a share of the requests.
@@ -95,25 +124,12 @@ impl Candidate {
     }
 }
 
-async fn predict_with(
-    served: &ServedModel,
-    rows: Vec<Map<String, Value>>,
-) -> Result<Prediction, Problem> {
-    let (values, notes) = served.predict(rows).await?;
-    let model = Arc::clone(&served.model);
-    Ok(Prediction {
-        model,
-        values,
-        notes,
-    })
-}
-
 async fn predict_timed(
     served: &ServedModel,
     rows: Vec<Map<String, Value>>,
 ) -> (Result<Prediction, Problem>, Duration) {
     let began = Instant::now();
-    let prediction = predict_with(served, rows).await;
+    let prediction = served.predict(rows).await;
     (prediction, began.elapsed())
 }
 
@@ -136,6 +152,9 @@ fn differ(old: &Prediction, new: &Prediction, row: usize) -> bool {
         (OutputShape::Value { std, .. }, OutputShape::Value { .. }) => {
             let distance = old.values[row] - new.values[row];
             distance.is_nan() || distance.abs() > TOLERANCE * std
+        }
+        (OutputShape::NextByte, OutputShape::NextByte) => {
+            old.answers[row].text != new.answers[row].text
         }
         _ => true,
     }
@@ -180,14 +199,14 @@ impl Versions {
         let count = rows.len();
         check_rows(count).map_err(Problem::bad_request)?;
         let Some(candidate) = &self.candidate else {
-            return predict_with(&self.current, rows).await;
+            return self.current.predict(rows).await;
         };
 
         let number = candidate.requests.fetch_add(1, Ordering::Relaxed);
         // 37 and 100 have no common divisor, so the share is exact and evenly spread over each
         // hundred requests.
         if number * 37 % 100 >= candidate.share.load(Ordering::Relaxed).into() {
-            return predict_with(&self.current, rows).await;
+            return self.current.predict(rows).await;
         }
 
         let of_candidate = of_candidate.as_ref().unwrap_or(&rows);

@@ -22,6 +22,20 @@ pub(super) fn has_chats(table: &DataTable<'_>) -> bool {
     }
 }
 
+/// The column with chats under other names, such as those of ShareGPT. A model of bytes would learn
+/// their JSON.
+pub(super) fn in_other_form<'a>(table: &DataTable<'a>) -> Option<&'a str> {
+    let is_chat = |(text, _): &(String, u64)| {
+        let keys = text.strip_prefix("[{\"").unwrap_or_default();
+        ["from\"", "role\"", "content\""]
+            .iter()
+            .any(|key| keys.starts_with(key))
+    };
+    let mut columns = table.columns.iter();
+    let found = columns.find(|column| column.top.iter().any(is_chat))?;
+    Some(&found.name)
+}
+
 /// The lines that follow those about the files.
 pub(super) fn rest() -> String {
     format!(

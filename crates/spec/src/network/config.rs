@@ -17,7 +17,7 @@ use crate::excerpt;
 pub const CONFIG: &str = "config.json";
 
 /// The families of encoders, by their `model_type`.
-const FAMILIES: [(&str, Family); 6] = [
+pub(super) const FAMILIES: [(&str, Family); 6] = [
     ("bert", Family::Bert),
     ("distilbert", Family::Distilbert),
     ("roberta", Family::Roberta),
@@ -150,11 +150,7 @@ impl ConfigFiles {
 
     fn encoder(&self, family: Family) -> Result<Encoder, String> {
         let config = self.file(CONFIG);
-        let key =
-            |usual: &'static str| match DISTILBERT_KEYS.iter().find(|(name, _)| *name == usual) {
-                Some((_, own)) if family == Family::Distilbert => *own,
-                _ => usual,
-            };
+        let key = |usual| key_in(family, usual);
         config.expect(key("hidden_act"), "gelu")?;
         config.expect("position_embedding_type", "absolute")?;
         config.expect("is_decoder", false)?;
@@ -221,6 +217,14 @@ impl ConfigFiles {
             grid: config.square("image_size", 224)? / patch.max(1),
             preprocessing: images::read(self, processor)?,
         })
+    }
+}
+
+/// The name of a setting in the `config.json` of this family.
+pub(super) fn key_in(family: Family, usual: &str) -> &str {
+    match DISTILBERT_KEYS.iter().find(|(name, _)| *name == usual) {
+        Some((_, own)) if family == Family::Distilbert => own,
+        _ => usual,
     }
 }
 

@@ -7,8 +7,8 @@ use crate::excerpt;
 pub const PREPROCESSOR: &str = "preprocessor_config.json";
 
 /// Pillow's numbers for its filters.
-const BILINEAR: u32 = 2;
-const BICUBIC: u32 = 3;
+pub(super) const BILINEAR: u32 = 2;
+pub(super) const BICUBIC: u32 = 3;
 /// From this size on, ConvNeXt's processor stretches images instead of cropping them.
 const CONVNEXT_STRETCHED: u32 = 384;
 

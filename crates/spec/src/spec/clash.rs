@@ -453,7 +453,12 @@ fn find_in_population(spec: &Spec, population: u32, interval: u64, found: &mut V
 /// Whether a fork within a population must keep the value of a field. The exact check compares the
 /// specs when a fork is created; this one only looks at the field's name.
 pub fn is_kept_by_forks(path: &str) -> bool {
-    let changeable_model_fields = ["model.dropout", "model.x", "model.sleep"];
+    let changeable_model_fields = [
+        "model.dropout",
+        "model.lora.dropout",
+        "model.x",
+        "model.sleep",
+    ];
     if field::at(path).any(|field| field.kinds == ["trees"]) {
         return false;
     }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::clash::Clash;
 use super::tree::Node;
-use super::{ModelSpec, Precision, Spec, Task, TrainedPart};
+use super::{ModelSpec, Spec, Task, TrainedPart};
 use crate::network::{Architecture, Decoder};
 
 pub const MESSAGES: &str = "messages";
@@ -167,19 +167,5 @@ pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
         &["model.from", "task"],
         spec.is_warm_start(),
         "is not supported for pretrained language models; export the model for transformers, and put that folder into model.name",
-    );
-    refuse(
-        &["resources.gpu", "task"],
-        spec.resources.gpu > 0.0
-            || !matches!(
-                spec.train.device,
-                super::DeviceSpec::Auto | super::DeviceSpec::Cpu
-            ),
-        "pretrained language models train only on CPUs; remove it, or tune the model as a program",
-    );
-    refuse(
-        &["train.precision", "task"],
-        spec.train.precision != Precision::F32,
-        "pretrained language models compute only in f32; remove it",
     );
 }

@@ -182,8 +182,11 @@ impl ModelSpec {
         match &mut model {
             ModelSpec::Mlp { dropout, .. }
             | ModelSpec::Cnn { dropout, .. }
-            | ModelSpec::Transformer { dropout, .. }
-            | ModelSpec::Pretrained(PretrainedSpec { dropout, .. }) => *dropout = 0.0,
+            | ModelSpec::Transformer { dropout, .. } => *dropout = 0.0,
+            ModelSpec::Pretrained(model) => {
+                model.dropout = 0.0;
+                model.lora.dropout = 0.0;
+            }
             ModelSpec::Noop { x, sleep_ms } => {
                 *x = 0.0;
                 *sleep_ms = Millis(0);

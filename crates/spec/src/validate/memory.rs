@@ -150,22 +150,31 @@ fn estimate_decoder(spec: &Spec, decoder: &Decoder) -> Option<Memory> {
     let sides = of_dense(|inputs, outputs| inputs + outputs);
     let vocabulary = f64::from(decoder.vocabulary);
     let tables = if decoder.is_tied { 1.0 } else { 2.0 };
-    let parameters = match spec.model.lora() {
-        Some(lora) => f64::from(lora.rank) * sides,
-        None => {
-            of_dense(|inputs, outputs| inputs * outputs)
-                + tables * vocabulary * f64::from(decoder.width)
-        }
-    };
+    let whole = of_dense(|inputs, outputs| inputs * outputs)
+        + tables * vocabulary * f64::from(decoder.width);
+    let lora = spec.model.lora();
+    let parameters = lora.map_or(whole, |lora| f64::from(lora.rank) * sides);
 
     // The backward pass keeps about each input and output of a dense layer once.
-    let of_pass = PASS_TOKENS as f64 * (sides + OUTPUT_COPIES * vocabulary);
-    let published = spec.model.network()?.weights.bytes as f64;
+    let tokens = PASS_TOKENS as f64;
+    let mut of_pass = tokens * (sides + OUTPUT_COPIES * vocabulary);
+    let mut process = PROCESS_BYTES;
+    let mut published = spec.model.network()?.weights.bytes as f64;
+    if spec.resources.gpu > 0.0 {
+        of_pass += WORKING_TENSORS * f64::from(decoder.heads) * tokens * tokens;
+        process = GPU_PROCESS_BYTES;
+        published = match (lora, spec.train.precision) {
+            (None, Precision::F32) => 0.0,
+            (Some(_), Precision::F32) => whole * VALUE_BYTES,
+            _ => whole * VALUE_BYTES / 2.0,
+        };
+    }
+
     let state = 1.0 + states(spec);
     let values = (state + gradients(spec) + 1.0) * parameters + of_pass;
     Some(Memory {
         bytes_min: (published + (state + 1.0) * parameters * VALUE_BYTES) as u64,
-        bytes_expected: (PROCESS_BYTES + published + values * VALUE_BYTES) as u64,
+        bytes_expected: (process + published + values * VALUE_BYTES) as u64,
         parameters: parameters as u64,
     })
 }

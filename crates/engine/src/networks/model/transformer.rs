@@ -14,8 +14,8 @@ use burn::tensor::{Device, FloatDType, Int, Tensor, TensorData};
 
 use super::norm::layer_norm;
 use crate::kernels::{
-    Heads, KeptKeys, Mask, add, byte_embedding, cast, dropout, gelu, has_kernels, linear,
-    packed_attention, plain_attention, select_rows, self_attention,
+    Heads, KeptKeys, Mask, PackedAttention, add, byte_embedding, cast, dropout, gelu, has_kernels,
+    linear, plain_attention, select_rows, self_attention,
 };
 use crate::networks::net::{Net, Pass};
 use crate::numbers::packing::Packed;
@@ -136,7 +136,7 @@ impl Transformer {
             let normed = layer_norm(&layer.norm_2, x.clone());
             let tensors =
                 [&mha.query, &mha.key, &mha.value].map(|dense| linear(dense, normed.clone()));
-            let attended = packed_attention(tensors, heads, &input.spans, Some(kept));
+            let attended = PackedAttention::new(heads, &input.spans).apply(tensors, Some(kept));
             x = feed_forward(layer, add(x, linear(&mha.output, attended)));
         }
         let x = select_rows(x, &input.outputs);
