@@ -70,7 +70,6 @@ def peer(job: str, name: str) -> None:
     """Prints the best validation loss, or the seconds of the generation alone."""
     import peft
     import torch
-
     import transformers
 
     tokenizer = transformers.AutoTokenizer.from_pretrained(name)
@@ -169,7 +168,9 @@ def with_bonfire(job: str, model: str, folder: Path) -> Row:
             return measured | {"result": sweep["best"]["value"]}
         export = f"{fleet}/model.safetensors"
         subprocess.check_output([*bonfire, "checkpoint", "export", "best", export])
-        measured, output = timed([*bonfire, "predict", export, "valid.jsonl", f"--tokens={GENERATIONS[job][1]}"], folder)
+        measured, output = timed(
+            [*bonfire, "predict", export, "valid.jsonl", f"--tokens={GENERATIONS[job][1]}"], folder
+        )
         return measured | {"result": sum(len(row["prediction"]) for row in json.loads(output)["predictions"])}
 
 

@@ -16,7 +16,15 @@ from typing import Any
 from support.emulator import build_stand_ins
 from support.paths import BONFIRE, ROOT
 from support.ptx import Launch
-from support.tiny_networks import CLASSES, DECODERS, write_bert, write_language_task, write_pictures, write_resnet, write_task
+from support.tiny_networks import (
+    CLASSES,
+    DECODERS,
+    write_bert,
+    write_language_task,
+    write_pictures,
+    write_resnet,
+    write_task,
+)
 from support.waiting import wait_until
 
 DATA = ROOT / "configs" / "data"

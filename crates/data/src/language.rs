@@ -187,6 +187,9 @@ impl TextFormat {
                 messages, tools, ..
             } => {
                 let asked = messages.len() - usize::from(messages.last().is_some_and(is_answer));
+                if asked == 0 {
+                    return Err("the chat has no message to answer".to_owned());
+                }
                 self.encode(
                     &self
                         .template()?

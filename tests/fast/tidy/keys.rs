@@ -17,6 +17,10 @@ const ALLOWED: &[(&str, &str)] = &[
         "crates/sources/src/remote/",
         "settings, messages and responses of users' databases and APIs",
     ),
+    (
+        "crates/serving/src/model/hugging_face/classifier.rs",
+        "the configuration of a published network",
+    ),
     ("cli/src/mlflow.rs", "runs of another MLflow server"),
     ("cli/src/sweep/init/wandb.rs", "the file of a sweep of W&B"),
     (

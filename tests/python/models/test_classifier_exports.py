@@ -19,7 +19,9 @@ def exported(path, family, *settings):
     here = Folder(path)
     spec = here.spec(family)
     if "--set=task=regression" in settings:
-        (path / "texts.csv").write_text("text,label\n" + "".join(f"{'sky ' * n}rose,{500 + 9 * n}\n" for n in range(30)))
+        (path / "texts.csv").write_text(
+            "text,label\n" + "".join(f"{'sky ' * n}rose,{500 + 9 * n}\n" for n in range(30))
+        )
     here.run("run", spec, *TUNED, *settings)
     here.run("checkpoint", "export", "last", "export", "--format", "transformers")
     return here

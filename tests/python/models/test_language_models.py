@@ -195,6 +195,9 @@ def test_a_registered_model_serves_the_answers_of_predict(here):
 
         for row, problem in [
             ({}, "needs messages or a prompt"),
+            ({"messages": []}, "needs messages or a prompt"),
+            ({"prompt": 5}, "needs messages or a prompt"),
+            ({"messages": [{"role": "assistant", "content": "a"}]}, "no message to answer"),
             ({"prompt": "a", "temperature": 1}, "is unknown"),
             ({"prompt": "a", "tokens": 0}, "tokens must be a whole number"),
             ({"prompt": "a " * 600}, "reads only 512"),

@@ -31,7 +31,9 @@ def test_a_trial_has_the_numbers_of_the_cpu(tmp_path, kind, name):
     runner.check_against_cpu(found, arithmetic)
 
 
-@pytest.mark.parametrize(("kind", "precision"), [("mlp", "f32"), ("cnn", "bf16"), ("transformer", "f16"), ("qwen2", "bf16")])
+@pytest.mark.parametrize(
+    ("kind", "precision"), [("mlp", "f32"), ("cnn", "bf16"), ("transformer", "f16"), ("qwen2", "bf16")]
+)
 def test_a_killed_trial_ends_with_the_same_bits(tmp_path, kind, precision):
     """With dropout and AdamW. Each of the three processes has another order of blocks, warps and streams."""
     settings = [f"train.precision={precision}", dropout(kind), "train.epochs=2", "checkpoint.every=2 steps"]

@@ -19,6 +19,7 @@ mod bf16;
 mod blocks;
 mod cast;
 mod conv;
+mod dots;
 mod dropout;
 mod embedding;
 mod flatten;

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use burn::tensor::{Tensor, bf16};
+use burn::tensor::Tensor;
 use bytes::Bytes;
 
+use super::dots::product_by_output;
 use super::dropout::DropoutMask;
 #[cfg(feature = "gpu")]
 use super::gpu;
@@ -14,13 +15,10 @@ use super::matmul::{
 };
 use super::operation::operation;
 use super::panels::DenseMatrix;
-use super::vector::{LANES, generate, unrolled};
 
 /// For up to so many rows, packing the weights takes longer than a product that reads them in
 /// place.
 const FEW_ROWS_MAX: usize = 32;
-/// A thread multiplies so many rows of the weights with all rows, while they are in its cache.
-const OUTPUTS_TOGETHER: usize = 32;
 
 /// The values of frozen weights. Those in a file are read where they are, so processes that map the
 /// file share them.
@@ -109,7 +107,7 @@ impl FrozenLayer {
 
         let by_output = match self.weights() {
             Weights::F32(weights) => product_by_output(x, weights),
-            Weights::Bf16(weights) => product_by_output::<bf16>(x, weights),
+            Weights::Bf16(weights) => product_by_output(x, weights),
         };
         let mut y = sum_of_products(shape, further.as_slice(), bias);
         for (row, y) in y.chunks_mut(shape[1]).enumerate() {
@@ -238,64 +236,4 @@ pub(crate) fn add_adapter(weights: &mut [f32], a: &[f32], b: &[f32], rank: usize
     with_rows(&b, rank, |b| {
         add_product_to(b, DenseMatrix::of(a, a.len() / rank), weights)
     });
-}
-
-/// The product of a few rows with the weights, shape `[outputs, rows]`.
-fn product_by_output<T: Number>(x: &[f32], weights: DenseMatrix<'_, T>) -> Vec<f32> {
-    let inputs = weights.width;
-    let rows = x.len() / inputs;
-    generate(
-        weights.depth * rows,
-        OUTPUTS_TOGETHER * rows,
-        #[inline(always)]
-        |start, sums: &mut [f32]| {
-            for (first, x) in (0..).step_by(4).zip(x.chunks(4 * inputs)) {
-                for (output, sums) in (start / rows..).zip(sums.chunks_mut(rows)) {
-                    let weights = weights.stored(output);
-                    if x.len() == 4 * inputs {
-                        sums[first..first + 4].copy_from_slice(&dots::<T, 4>(weights, x));
-                        continue;
-                    }
-                    for (sum, x) in sums[first..].iter_mut().zip(x.chunks(inputs)) {
-                        [*sum] = dots::<T, 1>(weights, x);
-                    }
-                }
-            }
-        },
-    )
-}
-
-/// The dot products of `weights` with each of the `R` rows of `x`.
-#[inline(always)]
-fn dots<T: Number, const R: usize>(weights: &[T], x: &[f32]) -> [f32; R] {
-    let inputs = weights.len();
-    let (pieces, rest) = weights.as_chunks::<LANES>();
-    let rows: [&[[f32; LANES]]; R] =
-        std::array::from_fn(|row| &x[row * inputs..].as_chunks().0[..pieces.len()]);
-    let mut lanes = [[0.0_f32; LANES]; R];
-    for (index, piece) in pieces.iter().enumerate() {
-        let piece: [f32; LANES] = std::array::from_fn(|lane| piece[lane].widen());
-        unrolled::<R>(
-            #[inline(always)]
-            |row| {
-                let x = &rows[row][index];
-                lanes[row] =
-                    std::array::from_fn(|lane| piece[lane].mul_add(x[lane], lanes[row][lane]));
-            },
-        );
-    }
-
-    let mut sums = [0.0; R];
-    for (row, (sum, lanes)) in sums.iter_mut().zip(lanes).enumerate() {
-        let x = &x[(row + 1) * inputs - rest.len()..];
-        let half: [f32; 8] = std::array::from_fn(|lane| lanes[lane] + lanes[lane + 8]);
-        let quarter: [f32; 4] = std::array::from_fn(|lane| half[lane] + half[lane + 4]);
-        *sum = (quarter[0] + quarter[2]) + (quarter[1] + quarter[3]);
-        *sum += rest
-            .iter()
-            .zip(x)
-            .map(|(weight, x)| weight.widen() * x)
-            .sum::<f32>();
-    }
-    sums
 }

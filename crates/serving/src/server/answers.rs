@@ -102,8 +102,13 @@ fn prompt_of(texts: &Texts, row: &Map<String, Value>) -> Result<Prompt, String> 
     }
 
     let value = |key| row.get(key).filter(|value| !value.is_null());
-    let prompt = value(MESSAGES).or(value(PROMPT)).map(exact);
-    let prompt = prompt.ok_or("it needs messages or a prompt")?;
+    let prompt = match value(MESSAGES).or(value(PROMPT)) {
+        Some(Value::String(text)) => text.clone(),
+        Some(list @ Value::Array(messages)) if messages.first().is_some_and(Value::is_object) => {
+            exact(list)
+        }
+        _ => return Err("it needs messages or a prompt: a list of messages, or a text".to_owned()),
+    };
     let tools = value(TOOLS).map(exact);
     if prompt.len() + tools.as_ref().map_or(0, String::len) > PROMPT_BYTES_MAX {
         return Err(format!("the prompt has more than {PROMPT_BYTES_MAX} bytes"));

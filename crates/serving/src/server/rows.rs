@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use axum::Json;
 use axum::extract::State;
 use bonfire_data::is_encoded_image;
+use bonfire_domain::dataset::OutputShape;
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -95,6 +96,12 @@ pub(super) async fn label(
     })?;
     let id =
         id.0.ok_or_else(|| Problem::bad_request("the id must be a text"))?;
+    if matches!(
+        server.versions().current.model.columns.output,
+        OutputShape::NextByte
+    ) {
+        return Err(Problem::bad_request("a language model takes no labels"));
+    }
     let rows = server.recent.compare(&id, &labels.0);
     match rows.map_err(Problem::bad_request)? {
         Some(rows) => Ok(Json(json!({ "rows": rows }))),

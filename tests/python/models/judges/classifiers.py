@@ -1,4 +1,4 @@
-"""python classifiers.py FOLDER ...: what transformers predicts with each FOLDER/export for its new rows; prints JSON."""
+"""python classifiers.py FOLDER ...: prints what transformers predicts with each FOLDER/export for its new rows."""
 
 import json
 import sys

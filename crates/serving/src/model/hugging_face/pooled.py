@@ -3,8 +3,9 @@
 from typing import Any
 
 import torch
-from transformers import AutoConfig, AutoModel, PretrainedConfig, PreTrainedModel
 from transformers.modeling_outputs import SequenceClassifierOutput
+
+from transformers import AutoConfig, AutoModel, PretrainedConfig, PreTrainedModel
 
 
 class PooledConfig(PretrainedConfig):  # type: ignore[misc]
