@@ -46,11 +46,12 @@ impl File {
         let kind = FileKind::of(&text).map_err(failure)?;
         let file = match kind {
             FileKind::Sweep => {
-                return Ok(File::Sweep(Box::new(SpecFile::of_text(
-                    path,
-                    text,
-                    &args.overrides,
-                )?)));
+                let mut files = pipeline::read(path, text, &args.overrides)?;
+                return Ok(if crate::sweep::pipeline::are_steps(&files) {
+                    File::Pipeline(files)
+                } else {
+                    File::Sweep(Box::new(files.remove(0)))
+                });
             }
             _ if !args.overrides.is_empty() => {
                 let text = format!("--set is only for sweeps, and this is a {}", kind.name());

@@ -44,8 +44,8 @@ pub use serve::{Coordinator, CoordinatorCommand, Slots, Up, Worker, WorkerComman
 pub use sim::{Sim, Trace};
 pub use spec::{PlanArgs, SpecArgs, WorkArgs};
 pub use sweep::{
-    Cancel, DeleteSweep, EditSweep, ExportFormat, ExportSweep, ImportanceArgs, ListSweeps,
-    PlotSweep, RetrySweep, SortSweeps, Submit, Suggest, SweepCommand, Top,
+    Cancel, Compare, DeleteSweep, EditSweep, ExportFormat, ExportSweep, ImportanceArgs, ListSweeps,
+    PlotSweep, RetrySweep, SortSweeps, SplitPart, Submit, Suggest, SweepCommand, Top,
 };
 pub use token::{TokenCommand, TokenRole};
 pub use trial::{
@@ -190,6 +190,11 @@ pub enum Command {
     /// jobs
     #[command(after_help = "Example:\n  bonfire sweep list", subcommand)]
     Sweep(SweepCommand),
+    /// Compare the winners of sweeps or of an experiment's variants, with confidence intervals
+    #[command(
+        after_help = "Examples:\n  bonfire compare letters --metric accuracy\n  bonfire compare base-k2f wide-9xq --file report.html"
+    )]
+    Compare(Compare),
     /// Show who runs on which GPU, who waits and why, and the GPU hours of each user
     #[command(
         after_help = "Examples:\n  bonfire queue\n  bonfire queue --user ann -o json\n  bonfire queue --period last-month --csv"

@@ -132,6 +132,7 @@ async fn dispatch(cli: &Cli) -> Outcome {
         Command::Import(ImportCommand::Mlflow(args)) => mlflow::import(global, args).await,
         Command::Gc(args) => mlflow::gc::run(global, args).await,
         Command::Generate(args) => model::generate(global, args).await,
+        Command::Compare(args) => sweep::compare::compare(global, args).await,
         Command::Predict(args) => model::predict(global, args).await,
         Command::Evaluate(args) => model::evaluate(global, args).await,
         Command::Explain(args) => model::explain(global, args).await,

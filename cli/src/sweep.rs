@@ -1,6 +1,7 @@
 //! The `sweep` commands.
 
 pub mod cancel;
+pub mod compare;
 mod console;
 pub mod edit;
 pub mod export;
@@ -21,6 +22,7 @@ pub mod run;
 mod send;
 pub mod sim;
 pub mod spec;
+mod split_rows;
 pub mod suggest;
 mod survey;
 pub mod tensorboard;

@@ -341,6 +341,10 @@ pub struct ResumeBody {
     pub not_started: Vec<String>,
     /// and if these sweeps have still not taken their inputs.
     pub without_inputs: Vec<String>,
+    /// All variants in the order of their file: the name of their spec, and a sweep or the name of
+    /// one of `steps`.
+    #[serde(default)]
+    pub variants: Vec<(String, String)>,
 }
 
 /// A sweep that goes on with its unfinished trials.

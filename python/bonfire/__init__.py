@@ -35,11 +35,13 @@ _LAZY = {
     "Result": "_client._results",
     "Sweep": "_client._results",
     "TrialError": "_client._results",
+    "compare": "_client._comparison",
     "load": "_client._results",
     "run": "_client._sweep",
     "tune": "_tuning._tune",
 }
 if TYPE_CHECKING:
+    from ._client._comparison import compare
     from ._client._pipeline import Pipeline
     from ._client._results import Result, Sweep, TrialError, load
     from ._client._space import Range
@@ -68,6 +70,7 @@ __all__ = [
     "Result",
     "Sweep",
     "TrialError",
+    "compare",
     "data",
     "epochs",
     "load",
@@ -86,7 +89,7 @@ params: dict[str, Any]
 """The parameters of this trial."""
 
 seed: int
-"""The seed for random numbers: the parameter `seed` if there is one; else `train.seed`, or a new one from `search.confirm`."""
+"""The seed for random numbers: the parameter `seed` if there is one; else `train.seed`, or a new one from `search.confirm` or `train.seeds`."""
 
 resume: Path | None
 """The last file or folder passed to `save` if the trial continues after an interruption; else None."""

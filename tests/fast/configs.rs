@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use bonfire_domain::spec::{check, render_problems};
+use bonfire_domain::spec::{SpecSource, Written, check, render_problems};
 
 use crate::tidy::tree::{self, root};
 
@@ -68,8 +68,15 @@ fn the_sweeps_in_the_manual_load() {
             .filter(|text| text.starts_with("kind: sweep\n"))
             .flat_map(|text| text.split("---\n"))
         {
-            assert_eq!(check(text.as_bytes(), &[]).err(), None, "{}", page.path);
-            count += 1;
+            let file = SpecSource {
+                path: PathBuf::from(&page.path),
+                identity: PathBuf::new(),
+                text: text.into(),
+            };
+            for spec in Written::read(file, &|_| Err(String::new())).into_variants() {
+                assert_eq!(spec.check(&[]).err(), None, "{}", page.path);
+                count += 1;
+            }
         }
     }
     assert!(count > 0);

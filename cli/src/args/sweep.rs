@@ -247,9 +247,31 @@ pub struct DeleteSweep {
 }
 
 #[derive(Clone, Debug, Args)]
+pub struct Compare {
+    /// Experiments or sweeps; the first one is the baseline
+    #[arg(required = true)]
+    pub names: Vec<String>,
+    /// A metric to compare; can be repeated. A name such as accuracy means the test rows if all
+    /// sweeps have them [default: the objective]
+    #[arg(long = "metric", value_name = "METRIC")]
+    pub metrics: Vec<String>,
+    /// Write it to a file: .csv, .json, .md, or .html with curves
+    #[arg(long)]
+    pub file: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum SplitPart {
+    Train,
+    Valid,
+    Test,
+}
+
+#[derive(Clone, Debug, Args)]
 pub struct ExportSweep {
-    /// Name of the sweep, a unique prefix of it, or `last`
-    pub sweep: String,
+    /// Names of sweeps, unique prefixes of them, or `last`
+    #[arg(required = true, value_name = "SWEEP")]
+    pub sweeps: Vec<String>,
     /// Output file: .csv, .parquet or .json; for tensorboard, a folder
     pub file: PathBuf,
     /// File format [default: from the extension]
@@ -258,6 +280,12 @@ pub struct ExportSweep {
     /// Export all values of all metrics over time instead
     #[arg(long)]
     pub curves: bool,
+    /// Add a column for each setting that is not searched
+    #[arg(long)]
+    pub settings: bool,
+    /// Export the rows of the data in this part of the split instead
+    #[arg(long, value_enum, value_name = "PART", conflicts_with_all = ["curves", "settings", "format"])]
+    pub rows: Option<SplitPart>,
     /// CSV: do not put ' before texts that a spreadsheet would compute as formulas
     #[arg(long)]
     pub keep_formulas: bool,

@@ -9,7 +9,7 @@ use bonfire_client::dataset::files::total_bytes;
 use bonfire_client::dataset::prepared::Parts;
 use bonfire_client::{Client, documents};
 use bonfire_domain::dataset::{Encoding, Preparation};
-use bonfire_domain::spec::SplitBy;
+use bonfire_domain::spec::{Separate, SplitBy};
 use bonfire_engine::{Batch, BatchInput, BatchTarget, feature_ranges};
 use bonfire_serving::model::TrainedModel;
 
@@ -86,7 +86,8 @@ async fn training_rows(client: &Client, trained: &TrainedModel) -> Option<(Copie
             Some(valid) => Some(documents::manifest(&client.fleet, valid).await.ok()?),
             None => None,
         };
-        let found = copies::fingerprints(client, &spec, &dataset, valid.as_ref(), folder.path());
+        let separate = Separate { valid, test: None };
+        let found = copies::fingerprints(client, &spec, &dataset, separate.as_ref(), folder.path());
         found.await.ok()?.training
     } else {
         let rows = trained

@@ -56,11 +56,13 @@ pub fn page(
             x: "probability".to_owned(),
             lines: vec![
                 ChartLine {
+                    band: Vec::new(),
                     name: "predictions".to_owned(),
                     points: bins.map(|bin| (bin.probability, bin.accuracy)).collect(),
                 },
                 // The ideal: a probability of 0.7 is right in 70 % of the rows.
                 ChartLine {
+                    band: Vec::new(),
                     name: String::new(),
                     points: vec![(0.0, 0.0), (1.0, 1.0)],
                 },
@@ -83,10 +85,12 @@ pub fn page(
             x: "row".to_owned(),
             lines: vec![
                 ChartLine {
+                    band: Vec::new(),
                     name: label.to_owned(),
                     points: points(|pair| pair.0),
                 },
                 ChartLine {
+                    band: Vec::new(),
                     name: "prediction".to_owned(),
                     points: points(|pair| pair.1),
                 },

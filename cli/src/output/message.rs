@@ -77,6 +77,9 @@ pub enum MessageKind<'a> {
 pub struct SpecProblem<'a> {
     key: &'a str,
     text: &'a str,
+    /// Set for a file that the spec extends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    file: Option<&'a str>,
     line: Option<u32>,
     column: Option<u32>,
 }
@@ -87,6 +90,7 @@ impl<'a> From<&'a Problem> for SpecProblem<'a> {
         SpecProblem {
             key: &problem.path,
             text: &problem.message,
+            file: problem.file.as_deref(),
             line: is_in_file.then_some(problem.line),
             column: is_in_file.then_some(problem.column),
         }

@@ -29,6 +29,17 @@ pub fn table(
     LongTable::new(header, right).next(rows)
 }
 
+/// A [`table`] that is as wide as its cells need.
+pub fn uncut(
+    header: &[&str],
+    right: &[usize],
+    rows: impl IntoIterator<Item = Vec<String>>,
+) -> String {
+    let mut table = LongTable::new(header, right);
+    table.width = u16::MAX;
+    table.next(rows)
+}
+
 /// A column: its title, its alignment, and the text for a row.
 pub type Column<'a, T> = (&'a str, CellAlignment, &'a dyn Fn(&T) -> String);
 

@@ -19,7 +19,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// # Errors
 /// The spec is not for one process of one program.
 pub(super) fn prepare(spec: &mut Spec) -> Result<(), Error> {
-    let is_single = spec.search.is_none() && spec.resources.workers == 1 && !spec.has_image();
+    let is_single = !spec.has_several_trials() && spec.resources.workers == 1 && !spec.has_image();
     let Some(program) = spec.program.as_mut().filter(|_| is_single) else {
         return Err(Error::invalid(
             "-i and -t need a command on one worker, without a search and without an image",

@@ -6,11 +6,12 @@ use std::path::Path;
 
 use bonfire_client::documents::{self, LastValues};
 use bonfire_client::{Error, text};
-use bonfire_data::{Cell, TableFormat, write_table};
+use bonfire_data::{Cell, Table, TableFormat, write_table};
+use bonfire_domain::view::comparison::fixed_settings;
 use bonfire_domain::view::{SweepDocument, TrialRow};
 use serde_json::json;
 
-use super::tensorboard;
+use super::{split_rows, tensorboard};
 use crate::args::{ExportFormat, ExportSweep, Global};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
@@ -29,22 +30,50 @@ enum Format {
 }
 
 pub async fn sweep(global: &Global, args: &ExportSweep) -> Outcome {
+    let only_sweep = |flag: &str| match &args.sweeps[..] {
+        [only] => Ok(only),
+        _ => Err(Error::invalid(format!("{flag} is for one sweep at a time"))),
+    };
+    if let Some(part) = args.rows {
+        return split_rows::export(global, only_sweep("--rows")?, part, args).await;
+    }
     match choose_format(&args.file, args.format)? {
         Format::Table(format) => table(global, args, format).await,
-        Format::Tensorboard => tensorboard::export_sweep(global, &args.sweep, &args.file).await,
+        Format::Tensorboard => {
+            tensorboard::export_sweep(global, only_sweep("--format tensorboard")?, &args.file).await
+        }
     }
 }
 
 async fn table(global: &Global, args: &ExportSweep, format: TableFormat) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let (name, mut columns, unit) = if args.curves {
-        let (name, columns) = curves(&link, &args.sweep).await?;
-        (name, columns, "point")
-    } else {
-        let (document, finals) = collect(&link, &args.sweep).await?;
-        let columns = columns(&document, &finals);
-        (document.sweep, columns, "trial")
-    };
+    let mut names = Vec::new();
+    let mut columns = Table::new();
+    for selector in &args.sweeps {
+        let (name, mut own) = if args.curves {
+            curves(&link, selector).await?
+        } else {
+            let (document, finals) = collect(&link, selector).await?;
+            (document.sweep.clone(), self::columns(&document, &finals))
+        };
+        let rows = own[0].1.len();
+        if args.sweeps.len() > 1 {
+            let title = qualified("trial", "sweep", |title| is_column(&own, title));
+            own.insert(0, (title, vec![Cell::Text(name.clone()); rows]));
+        }
+        if args.settings {
+            // A setting that another sweep searches gets the column of that parameter.
+            for (path, value) in fixed_settings(&documents::spec(&link.fleet, &name).await?) {
+                let title = qualified("settings", &path, |title| is_column(&own, title));
+                own.push((title, vec![cell(&value); rows]));
+            }
+        }
+        append(&mut columns, own);
+        names.push(name);
+    }
+    let name = names.join(", ");
+    let unit = if args.curves { "point" } else { "trial" };
+
     // Writing takes a while, in which other commands can use the data directory.
     drop(link);
     let mut formulas = Formulas::new(format == TableFormat::Csv && !args.keep_formulas, true);
@@ -59,6 +88,24 @@ async fn table(global: &Global, args: &ExportSweep, format: TableFormat) -> Outc
     print_result(&document, || {
         format!("{} of {name} written to {file}", text::count(rows, unit))
     })
+}
+
+/// Adds rows below those of a table. Columns that only one of the two has are empty in the other.
+fn append(table: &mut Table, more: Table) {
+    let before = table.first().map_or(0, |(_, cells)| cells.len());
+    let rows = before + more[0].1.len();
+    for (name, mut cells) in more {
+        match table.iter_mut().find(|(own, _)| *own == name) {
+            Some((_, own)) => own.append(&mut cells),
+            None => {
+                cells.splice(..0, vec![Cell::Null; before]);
+                table.push((name, cells));
+            }
+        }
+    }
+    table
+        .iter_mut()
+        .for_each(|(_, cells)| cells.resize(rows, Cell::Null));
 }
 
 fn choose_format(file: &Path, format: Option<ExportFormat>) -> Result<Format, Error> {
@@ -256,7 +303,9 @@ fn add_standings(document: &SweepDocument, columns: &mut Vec<(String, Vec<Cell>)
     };
     for (name, value) in &best.test {
         add(name, &|t| {
-            (t.trial == best.trial).then_some(Cell::Real(*value))
+            let of_repeat = || best.test_of_repeats.get(&t.trial)?.get(name);
+            let own = (t.trial == best.trial).then_some(value).or_else(of_repeat);
+            own.copied().map(Cell::Real)
         });
     }
     let caveats = (!best.caveats.is_empty()).then(|| best.caveats.join("; "));
@@ -280,7 +329,7 @@ fn qualified(kind: &str, name: &str, is_taken: impl Fn(&str) -> bool) -> String 
     title
 }
 
-fn cell(value: &serde_json::Value) -> Cell {
+pub(super) fn cell(value: &serde_json::Value) -> Cell {
     match value {
         serde_json::Value::Bool(b) => Cell::Bool(*b),
         serde_json::Value::String(s) => Cell::Text(s.clone()),
@@ -289,7 +338,8 @@ fn cell(value: &serde_json::Value) -> Cell {
             (None, Some(x)) => Cell::Real(x),
             (None, None) => Cell::Null,
         },
-        _ => Cell::Null,
+        serde_json::Value::Null => Cell::Null,
+        list => Cell::Text(list.to_string()),
     }
 }
 

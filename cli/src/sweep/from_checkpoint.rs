@@ -10,7 +10,7 @@ use bonfire_client::sweep::submit::Submission;
 use bonfire_client::{Client, Error, text};
 use bonfire_domain::dataset::{BlobRef, parse_version};
 use bonfire_domain::spec::{
-    Difference, Problem, Spec, TrainingStage, parameter_names, parameters_json,
+    Difference, Problem, Spec, TEST, TrainingStage, VALID, parameter_names, parameters_json,
 };
 use bonfire_serving::model::portable::{Contents, EXTENSION, PortableCheckpoint};
 
@@ -249,14 +249,15 @@ fn check_same_training(
     submission: &Submission,
 ) -> Result<(), Error> {
     let new = &submission.spec;
-    let valid = |spec: &Spec| parse_version(spec.data.as_ref()?.valid.as_deref()?);
+    let version = |spec: &Spec, key: &str| parse_version(spec.data.as_ref()?.separate().get(key)?);
+    let differs = |key: &&str| version(old, key) != version(new, key);
     // Other virtual shards only change the last digits, unless each is a copy of the model.
     let is_fatal = |one: &Difference| one.path != SHARDS || old.train.strategy.is_some();
 
     let problem = if submission.dataset != saved.contents.dataset {
         "data.dataset has other rows".to_owned()
-    } else if valid(old) != valid(new) {
-        "data.valid has other rows".to_owned()
+    } else if let Some(key) = [VALID, TEST].into_iter().find(differs) {
+        format!("{key} has other rows")
     } else if let Some(difference) = old.breaking_differences(new).into_iter().find(is_fatal) {
         difference.to_string()
     } else {

@@ -28,7 +28,7 @@ use crate::output::{hint, is_json_lines, note, print_result};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt};
 use crate::sweep::resume::single::SinglePlan;
 use crate::sweep::run::with_resume;
-use crate::sweep::{spec, validate};
+use crate::sweep::{compare, spec, validate};
 
 /// How often to ask whether a step has to run.
 const POLL_EVERY: Duration = Duration::from_millis(100);
@@ -69,11 +69,16 @@ pub(super) async fn run_in(
         .work
         .spec()
         .map(|spec| with_resume(args, &spec, front.link.flags()));
-    report(front, &names, again.unwrap_or_default()).await
+    let variants = names
+        .iter()
+        .zip(&files)
+        .filter(|(_, file)| file.variant().is_some() && file.spec.has_objective());
+    let variants: Vec<String> = variants.map(|(name, _)| name.clone()).collect();
+    report(front, &names, &variants, again.unwrap_or_default()).await
 }
 
 /// Whether the specs of a command are treated as steps.
-pub(super) fn are_steps(files: &[SpecFile]) -> bool {
+pub fn are_steps(files: &[SpecFile]) -> bool {
     files.iter().any(|file| file.spec.step.file.is_some())
 }
 
@@ -269,6 +274,17 @@ async fn create(
         plan.complete(file, &mut step);
         body.steps.push(step);
     }
+    let variant = |file: &SpecFile| {
+        let step = &file.spec.name;
+        let name = step.strip_suffix(file.variant()?)?.strip_suffix('-')?;
+        let sweep = if plan.decision(file).needs_new_sweep() {
+            step
+        } else {
+            names.get(step)?
+        };
+        Some((name.to_owned(), sweep.clone()))
+    };
+    body.variants = files.iter().filter_map(variant).collect();
     let (moved, moves) = plan.move_leftovers(files)?;
     let created = pipeline::submit(&front.link, &body).await?;
     moved.confirm();
@@ -416,15 +432,34 @@ async fn read_steps(front: &Foreground, names: &[String]) -> Result<Vec<SweepDoc
     Ok(steps)
 }
 
-async fn report(front: &Foreground, names: &[String], again: String) -> Outcome {
+/// - `variants`: those of the sweeps that are compared at the end.
+async fn report(
+    front: &Foreground,
+    names: &[String],
+    variants: &[String],
+    again: String,
+) -> Outcome {
     let steps = read_steps(front, names).await?;
+    let comparison = match variants {
+        [] => None,
+        _ => compare::read(&front.link, variants, &[])
+            .await
+            .inspect_err(|failure| note(&failure.text))
+            .ok(),
+    };
     let is_complete = steps
         .iter()
         .all(|step| step.state == SweepStatus::Completed);
-    print_result(&json!({ "completed": is_complete, "steps": steps }), || {
+    let mut document = json!({ "completed": is_complete, "steps": steps });
+    if let Some(comparison) = &comparison {
+        document["comparison"] = json!(comparison);
+    }
+    print_result(&document, || {
+        let has_ranking =
+            |step: &SweepDocument| step.best.is_some() && !variants.contains(&step.sweep);
         let notable = steps
             .iter()
-            .filter(|step| step.best.is_some() || step.state == SweepStatus::Failed);
+            .filter(|step| has_ranking(step) || step.state == SweepStatus::Failed);
         let mut parts: Vec<String> = notable.map(|step| leaderboard(step, BEST_MAX)).collect();
         parts.push(table::of(
             &steps,
@@ -449,12 +484,22 @@ async fn report(front: &Foreground, names: &[String], again: String) -> Outcome 
                 format!("bonfire trial artifact get STEP . FOLDER{flags}"),
             ),
         ];
+        let write_report = format!(
+            "bonfire compare {} --file report.html{flags}",
+            variants.join(" ")
+        );
+        commands.extend(
+            comparison
+                .is_some()
+                .then_some(("write a report", write_report)),
+        );
         commands.extend((!is_complete).then_some(("continue", again)));
         parts.push(format!(
             "The results are in {}\n{}",
             front.link.place(),
             table::facts(&commands)
         ));
+        parts.extend(comparison.as_ref().map(compare::describe));
         parts.join("\n")
     })?;
 

@@ -31,6 +31,8 @@ pub struct ChartLine {
     /// Lines with an empty name are drawn in grey.
     pub name: String,
     pub points: Vec<(f64, f64)>,
+    /// The outline of an area around it, which only SVG shows.
+    pub band: Vec<(f64, f64)>,
 }
 
 impl Chart {
@@ -42,7 +44,10 @@ impl Chart {
     ///
     /// - `coordinate`: returns the coordinate of a point on this axis.
     fn range(&self, coordinate: fn(&(f64, f64)) -> f64) -> (f64, f64) {
-        let points = self.lines.iter().flat_map(|line| &line.points);
+        let points = self
+            .lines
+            .iter()
+            .flat_map(|line| line.points.iter().chain(&line.band));
         let numbers = points.map(coordinate).filter(|number| number.is_finite());
         let (low, high) = numbers
             .fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), number| {
@@ -125,6 +130,7 @@ pub async fn sweep(global: &Global, args: &PlotSweep) -> Outcome {
         let places = if by_step { curve.steps } else { curve.epochs };
         let values = curve.values.iter().map(|value| value.unwrap_or(f64::NAN));
         let line = ChartLine {
+            band: Vec::new(),
             name: if rank < NAMED_MAX {
                 format!("trial {}", curve.number)
             } else {
@@ -168,6 +174,7 @@ pub async fn trial(global: &Global, args: &PlotTrial) -> Outcome {
         .any(|points| needs_steps(&points.iter().map(|[epoch, ..]| *epoch).collect::<Vec<_>>()));
     let point = |[epoch, step, value]: [f64; 3]| (if by_step { step } else { epoch }, value);
     let line = |(name, points): (String, Vec<[f64; 3]>)| ChartLine {
+        band: Vec::new(),
         name,
         points: points.into_iter().map(point).collect(),
     };
@@ -225,6 +232,7 @@ mod tests {
     #[test]
     fn a_chart_is_drawn_in_all_forms() {
         let line = |name: &str, slope: f64| ChartLine {
+            band: Vec::new(),
             name: name.to_owned(),
             points: (0..20)
                 .map(|x| (f64::from(x), f64::from(x) * slope))

@@ -166,6 +166,7 @@ pub fn on_all_rows(mut spec: Spec, trial: &str, epoch: u64) -> Spec {
         trees.column_share = 1.0;
     }
     spec.remove_split();
+    spec.train.seeds = None;
     spec.name.truncate(NAME_MAX - SUFFIX.len());
     spec.name.push_str(SUFFIX);
     // A checkpoint within the first epoch has completed none.

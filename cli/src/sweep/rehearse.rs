@@ -120,6 +120,7 @@ pub async fn rehearse(global: &Global, mut file: SpecFile, limit: Duration) -> O
 
 /// Leaves one trial, which needs nothing of a real fleet and tells nobody.
 fn reduce(spec: &mut Spec, scratch: &Scratch) {
+    spec.train.seeds = None;
     if let Some(search) = &mut spec.search {
         search.limit.trials = Some(1);
         search.limit.parallel = Some(1);

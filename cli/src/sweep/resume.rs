@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 
 use bonfire_client::dataset::feature;
 use bonfire_client::sweep::history::Equal;
-use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
+use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, TEST, VALID};
 use bonfire_client::sweep::steering::{self, Steering};
 use bonfire_client::sweep::{own, submit};
 use bonfire_client::{Conflict, Error, documents};
 use bonfire_domain::Digest;
 use bonfire_domain::admission::completed;
-use bonfire_domain::dataset::DatasetManifest;
+use bonfire_domain::dataset::{DatasetManifest, parse_version};
 use bonfire_domain::messages::command::SweepAction;
 use bonfire_domain::spec::{Limits, Spec, SpecText};
 use bonfire_domain::view::SweepRow;
@@ -380,26 +380,28 @@ async fn with_same_data(
     }
 
     let fleet = &front.link.fleet;
-    if let Some((source, _)) = source_of(fleet, file, VALID, &file.valid).await? {
+    for key in [VALID, TEST] {
+        let Some((source, _)) = source_of(fleet, file, key, file.rows(key)).await? else {
+            continue;
+        };
         let mut same = Vec::new();
         for matched in matches {
-            let valid = matched
+            let stored = matched
                 .spec
                 .data
                 .as_ref()
-                .and_then(|data| data.valid.as_deref());
-            let version = valid.and_then(|valid| Digest::parse(valid.rsplit_once('@')?.1));
-            if let Some(version) = version
+                .and_then(|data| data.separate().get(key));
+            if let Some(version) = stored.and_then(parse_version)
                 && documents::manifest(fleet, version).await?.source_digest == source
             {
                 same.push(matched);
             }
         }
         matches = same;
-    }
-    if matches.is_empty() {
-        *differing = Some(VALID);
-        return Ok(matches);
+        if matches.is_empty() {
+            *differing = Some(key);
+            return Ok(matches);
+        }
     }
 
     *differing = Some(DATASET);

@@ -250,7 +250,7 @@ async fn follow_new(front: &mut Foreground, file: &SpecFile, name: &str) -> Resu
     if let Some(line) = super::foreground::device::describe_cpu(&file.spec) {
         note(line);
     }
-    if file.spec.program.is_some() && file.spec.search.is_none() {
+    if file.spec.program.is_some() && !file.spec.has_several_trials() {
         front.show_log(format!("{name}/0"));
     }
     front.follow(name, limit, on_interrupt(external)).await

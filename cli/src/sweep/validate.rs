@@ -2,12 +2,13 @@
 //! has noticed.
 
 use bonfire_client::dataset::files::total_bytes;
-use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID, rows_of};
+use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, TEST, VALID, rows_of};
 use bonfire_client::sweep::submit::{self, Submission, admit_file};
 use bonfire_client::sweep::{cut, data_files, findings};
 use bonfire_client::{Error, text};
 use bonfire_domain::admission::{KnownData, Notices, Table, Workers, describe_memory};
 use bonfire_domain::dataset::{Column, DatasetManifest};
+use bonfire_domain::spec::Separate;
 use bonfire_domain::validate::Rows;
 use bonfire_sources::pretrained::{self, ExampleSummary};
 
@@ -81,7 +82,7 @@ pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<Datas
                 return Ok(None);
             };
             file.check_columns(&manifest.columns, Rows::All(manifest.rows))?;
-            file.check_valid_data(&manifest.columns, manifest.rows)?;
+            file.check_separate_data(&manifest.columns, manifest.rows)?;
             admit(global, file, Table::Version(&manifest)).await?;
             notices(findings::label_note(&file.spec, &manifest.columns, &[]).as_slice());
             DatasetSummary {
@@ -143,14 +144,17 @@ async fn find_source(global: &Global, file: &mut SpecFile) -> Result<Option<Sour
 
 /// Admits a spec as a submission would, but for any workers.
 async fn admit(global: &Global, file: &SpecFile, training: Table<'_>) -> Result<(), Error> {
-    let valid = registered_manifest(global, file, VALID).await?;
+    let separate = Separate {
+        valid: registered_manifest(global, file, VALID).await?,
+        test: registered_manifest(global, file, TEST).await?,
+    };
     let sampled = match training {
         Table::Files(_, Rows::First(rows)) => Some(rows),
         _ => None,
     };
     let data = KnownData {
         training,
-        valid: valid.as_ref(),
+        separate: separate.as_ref(),
         awaits_join: file.join_settings().is_some(),
     };
     let mut found = admit_file(file, &file.spec, Some(data), &Workers::default())?.notices;
@@ -190,11 +194,7 @@ async fn registered_manifest(
     file: &SpecFile,
     key: &str,
 ) -> Result<Option<DatasetManifest>, Error> {
-    let source = match key {
-        VALID => &file.valid,
-        _ => &file.source,
-    };
-    let SpecRows::Registered { name, version } = source else {
+    let SpecRows::Registered { name, version } = file.rows(key) else {
         return Ok(None);
     };
     let Some(link) = link_for(global, name).await else {

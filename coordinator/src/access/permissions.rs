@@ -86,7 +86,7 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Read,        "GET",        "/show/**"),
     (Group::Read,        "GET",        "/v1/sweeps|trials|checkpoints|datasets|fleet|queue|deployments/**"),
     (Group::Read,        "GET",        "/v1/runs|logged-models/*/files"),
-    (Group::Read,        "GET",        "/v1/runs|experiments|curves|caller"),
+    (Group::Read,        "GET",        "/v1/runs|experiments|curves|caller|comparison"),
     (Group::Read,        "GET",        "/v1/experiments/*/keys"),
     (Group::Read,        "*",          "/serve/**"),
     (Group::ReadModels,  "GET POST",   "/v1/features"),

@@ -3,6 +3,8 @@
 //! All commands are admitted, and tried on a copy of the state. Then they become one entry of the
 //! log. So a request that is refused changes nothing.
 
+use std::collections::BTreeMap;
+
 use bonfire_domain::admission::Stage;
 use bonfire_domain::admission::change::{ChangeStep, plan, try_command};
 use bonfire_domain::cluster::{Sweep, SweepState};
@@ -28,14 +30,48 @@ use crate::controllers::admission::admit;
 /// Returns the names of the new sweeps.
 pub(crate) async fn apply(
     context: &Context,
-    body: ResumeBody,
+    mut body: ResumeBody,
 ) -> Result<Vec<String>, CommandError> {
-    if body.steps.len() + body.continued.len() > STEPS_MAX {
+    let variants = std::mem::take(&mut body.variants);
+    if (body.steps.len() + body.continued.len()).max(variants.len()) > STEPS_MAX {
         return Err(CommandError::InvalidRequest(format!(
             "a pipeline may have at most {STEPS_MAX} steps"
         )));
     }
 
+    let steps: Vec<String> = body.steps.iter().map(|step| step.name.clone()).collect();
+    let created = change_steps(context, body).await?;
+    let new: BTreeMap<&String, &String> = steps.iter().zip(&created).collect();
+    let (names, sweeps): (Vec<String>, Vec<String>) = variants
+        .into_iter()
+        .map(|(name, one)| (name, new.get(&one).copied().unwrap_or(&one).clone()))
+        .unzip();
+    line_up(context, names, &sweeps).await?;
+    Ok(created)
+}
+
+/// - `names`: for each of the `sweeps`, that of the spec of which it is a variant.
+async fn line_up(
+    context: &Context,
+    names: Vec<String>,
+    sweeps: &[String],
+) -> Result<(), CommandError> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let at = context.clock.wall();
+    let command = |(place, (name, sweep))| Command::ControlStep {
+        sweep,
+        action: StepAction::LineUp { name, place },
+        at,
+    };
+    let variants = names.into_iter().zip(own_sweeps(context, sweeps).await?);
+    let commands = (0..).zip(variants).map(command).collect();
+    context.app.propose_all(commands).await?;
+    Ok(())
+}
+
+async fn change_steps(context: &Context, body: ResumeBody) -> Result<Vec<String>, CommandError> {
     let mut requests = Vec::new();
     let mut origins = Vec::new();
     let mut ended_first = Vec::new();

@@ -5,7 +5,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::admission::{Admitted, KnownData, Stage, Workers, data_files_problems};
 use bonfire_domain::dataset::{DatasetManifest, parse_version};
 use bonfire_domain::placement::smallest_gpu;
-use bonfire_domain::spec::{Problem, Spec};
+use bonfire_domain::spec::{Problem, Separate, Spec};
 use tokio::task::spawn_blocking;
 
 use crate::app::{App, AppError};
@@ -23,11 +23,6 @@ pub(crate) async fn admit(
     stage: Stage,
     dataset: Option<Digest>,
 ) -> Result<Result<Admitted, Vec<Problem>>, AppError> {
-    let validation_version = spec
-        .data
-        .as_ref()
-        .and_then(|data| data.valid.as_deref())
-        .and_then(parse_version);
     let has_pools = !pools.documents().is_empty();
 
     let read = app.read_local(move |view| {
@@ -47,8 +42,13 @@ pub(crate) async fn admit(
         let workers = Workers::new(sizes, has_pools).with_gpus(gpus);
 
         let text = |version: Option<Digest>| view.cluster.library().version_text(version?);
-        let manifests =
-            [dataset, validation_version].map(|version| text(version).map(str::to_owned));
+        let separate = spec
+            .data
+            .as_ref()
+            .map(|data| data.separate())
+            .unwrap_or_default();
+        let [valid, test] = [separate.valid, separate.test].map(|one| one.and_then(parse_version));
+        let manifests = [dataset, valid, test].map(|version| text(version).map(str::to_owned));
         let problems = data_files_problems(&spec, view.cluster.library());
         (spec, problems, manifests, workers)
     });
@@ -61,10 +61,11 @@ pub(crate) async fn admit(
     // The check runs on a blocking thread, because it takes seconds for a wide table.
     let admitted = spawn_blocking(move || {
         let parse = |text: Option<String>| serde_json::from_str::<DatasetManifest>(&text?).ok();
-        let [training, validation] = manifests.map(parse);
+        let [training, valid, test] = manifests.map(parse);
+        let separate = Separate { valid, test };
         let data = training
             .as_ref()
-            .map(|training| KnownData::of(training, validation.as_ref()));
+            .map(|training| KnownData::of(training, separate.as_ref()));
         bonfire_domain::admission::admit(&spec, &stage, data, &workers)
     });
 

@@ -4,6 +4,7 @@ pub mod baseline;
 mod build;
 pub mod cut;
 pub mod data_files;
+mod extended;
 pub mod files;
 pub mod findings;
 pub mod follow;

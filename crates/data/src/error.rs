@@ -124,11 +124,6 @@ impl DataError {
         DataError::Request { problem }
     }
 
-    /// Says in the error that its row number refers to the validation dataset.
-    pub(crate) fn in_valid(self) -> DataError {
-        self.in_file(Path::new("data.valid"))
-    }
-
     /// Names the file of a row, unless the error already names one.
     pub(crate) fn in_file(self, file: &Path) -> DataError {
         match self {

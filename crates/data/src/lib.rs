@@ -65,8 +65,8 @@ pub use order::{Order, shard_positions};
 pub use picture::is_encoded_image;
 pub use prepare::{
     ColumnNetwork, Division, EncodedRows, ExampleReader, FeatureJob, Fingerprints, ModelColumns,
-    PendingPart, PrepareStep, RequestEncoder, TextRows, feature_piece_keys, fingerprints, prepare,
-    prepare_feature_piece, prepare_features, prepare_from_features,
+    PendingPart, PrepareStep, RequestEncoder, RowPart, TextRows, feature_piece_keys, fingerprints,
+    prepare, prepare_feature_piece, prepare_features, prepare_from_features,
 };
 pub use prepared::{Prepared, map_blob};
 pub use remote::{BlobReader, CHUNKS_EXTENSION, PieceLimits, RemotePart};

@@ -43,12 +43,15 @@ pub use features::{FeatureJob, feature_piece_keys, prepare_feature_piece, prepar
 pub use file::EncodedRows;
 pub use fingerprints::{Fingerprints, fingerprints};
 pub use request::RequestEncoder;
+pub use split::RowPart;
 pub use text_rows::{ExampleReader, TextRows};
 pub use unseen::ModelColumns;
 
+use std::path::Path;
+
 use bonfire_spec::dataset::{DatasetManifest, Preparation, PreparedManifest};
 use bonfire_spec::network::Architecture;
-use bonfire_spec::spec::Task;
+use bonfire_spec::spec::{Separate, SplitBy, TEST, Task};
 
 use crate::blob::{Output, OutputDir};
 use crate::block_reader::BlobPath;
@@ -58,7 +61,7 @@ use crate::prepared::Prepared;
 
 /// Prepares the training, validation and test rows of a dataset version.
 ///
-/// - `valid`: the validation dataset that `preparation.valid` names, if there is one.
+/// - `separate`: the datasets that [`Preparation::separate`] names.
 /// - `blob`: called each time a file is opened. Only one file is open at a time.
 ///
 /// Classification is split by class, regression at random, and text for a language model of bytes
@@ -72,13 +75,13 @@ use crate::prepared::Prepared;
 /// file, and [`DataError::Cancelled`].
 pub fn prepare(
     dataset: &DatasetManifest,
-    valid: Option<&DatasetManifest>,
+    separate: Separate<&DatasetManifest>,
     preparation: &Preparation,
     blob: BlobPath<'_>,
     out: impl Into<Output>,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<PreparedManifest, DataError> {
-    prepare_from_features(dataset, valid, preparation, &[], blob, out, progress)
+    prepare_from_features(dataset, separate, preparation, &[], blob, out, progress)
 }
 
 /// Like [`prepare`], also for rows that have the features of a pretrained network.
@@ -90,7 +93,7 @@ pub fn prepare(
 /// Those of [`prepare`].
 pub fn prepare_from_features(
     dataset: &DatasetManifest,
-    valid: Option<&DatasetManifest>,
+    separate: Separate<&DatasetManifest>,
     preparation: &Preparation,
     features: &[PreparedManifest],
     blob: BlobPath<'_>,
@@ -118,9 +121,9 @@ pub fn prepare_from_features(
         )));
     }
 
-    if valid.map(|valid| valid.version) != preparation.valid {
+    if separate.map(|one| one.version) != preparation.separate() {
         return Err(DataError::request(
-            "valid: the validation dataset has another version than the one to be prepared",
+            "the validation or test rows have another version than the one to be prepared",
         ));
     }
 
@@ -138,11 +141,11 @@ pub fn prepare_from_features(
         .as_ref()
         .map(|network| &network.architecture);
     let manifest = if let Some(Architecture::Decoder(decoder)) = architecture {
-        examples::prepare(&job, decoder, valid, &mut out, progress)?
+        examples::prepare(&job, decoder, separate, &mut out, progress)?
     } else if preparation.task == Task::LanguageModel {
-        windows::prepare(&job, valid, &mut out, progress)?
+        windows::prepare(&job, separate, &mut out, progress)?
     } else {
-        rows::prepare(&job, valid, &mut out, progress)?
+        rows::prepare(&job, separate, &mut out, progress)?
     };
     out.keep()?;
     Ok(manifest)
@@ -154,12 +157,50 @@ struct PrepareRequest<'a> {
     dataset: &'a DatasetManifest,
     preparation: &'a Preparation,
     blob: BlobPath<'a>,
-    /// The features of the dataset's rows, followed by as many of the validation dataset. Empty if
+    /// The features of the dataset's rows, followed by as many of each separate dataset. Empty if
     /// the rows need none.
     features: &'a [Prepared],
     /// Set if the images are decoded already. Each row then gets the number of its image, and this
     /// is that of the dataset's first row.
     first_image: Option<u64>,
+}
+
+/// A separate dataset, all of whose rows belong to one part.
+struct SeparateRows<'a> {
+    /// Its setting in a spec.
+    key: &'static str,
+    part: RowPart,
+    job: PrepareRequest<'a>,
+}
+
+impl<'a> PrepareRequest<'a> {
+    fn separate(&self, datasets: Separate<&'a DatasetManifest>) -> Vec<SeparateRows<'a>> {
+        let features_of_each = self.features.len() / (1 + datasets.each().count());
+        let mut rows_before = self.dataset.rows;
+        let rows_of = |(index, (key, dataset)): (usize, (&'static str, &'a DatasetManifest))| {
+            let job = PrepareRequest {
+                dataset,
+                features: &self.features[index * features_of_each..],
+                first_image: self.first_image.map(|first| first + rows_before),
+                ..*self
+            };
+            rows_before += dataset.rows;
+            let part = match (key, self.preparation.split.by) {
+                (TEST, _) => RowPart::Test,
+                (_, SplitBy::None) => RowPart::Train,
+                _ => RowPart::Valid,
+            };
+            SeparateRows { key, part, job }
+        };
+        (1..).zip(datasets.each()).map(rows_of).collect()
+    }
+}
+
+impl SeparateRows<'_> {
+    /// For `map_err`: says that the number of a row refers to this dataset.
+    fn named(&self) -> impl Fn(DataError) -> DataError {
+        |error| error.in_file(Path::new(self.key))
+    }
 }
 
 /// Reports the progress of a job that reads the rows several times.

@@ -24,10 +24,10 @@ use crate::dataset::{Column, DatasetManifest};
 use crate::meaning::Categories;
 use crate::model::arguments::{argument_warnings, options_without_value};
 use crate::numerics::precision_note;
-use crate::spec::{Problem, Spec, normalisation_notice, warnings};
+use crate::spec::{Problem, Separate, Spec, TEST, normalisation_notice, warnings};
 use crate::validate::{
     Rows, complete, name_positive, notices, unused_notices, valid_notices, validate,
-    validate_validation_rows,
+    validate_separate_rows,
 };
 pub use data_files::{ROWS_AS_FILES, data_files_problems};
 pub use memory::describe_memory;
@@ -51,8 +51,7 @@ pub enum Stage {
 #[derive(Clone, Copy, Debug)]
 pub struct KnownData<'a> {
     pub training: Table<'a>,
-    /// The dataset version that `data.valid` names.
-    pub valid: Option<&'a DatasetManifest>,
+    pub separate: Separate<&'a DatasetManifest>,
     /// Whether the features of `data.join` are still missing from the columns. If so, the columns
     /// that the spec names cannot be checked.
     pub awaits_join: bool,
@@ -94,11 +93,14 @@ pub struct Notices {
 }
 
 impl<'a> KnownData<'a> {
-    /// Takes the dataset versions that a sweep trains and validates on.
-    pub fn of(training: &'a DatasetManifest, valid: Option<&'a DatasetManifest>) -> KnownData<'a> {
+    /// Takes the dataset versions that a sweep trains, validates and tests on.
+    pub fn of(
+        training: &'a DatasetManifest,
+        separate: Separate<&'a DatasetManifest>,
+    ) -> KnownData<'a> {
         KnownData {
             training: Table::Version(training),
-            valid,
+            separate,
             awaits_join: false,
         }
     }
@@ -245,8 +247,9 @@ fn problems_and_warnings(
         Table::Version(manifest) => Some(manifest),
         Table::Files(..) => None,
     };
-    for (key, manifest) in [("data.dataset", training), ("data.valid", data.valid)] {
-        if manifest.is_some_and(|manifest| manifest.tree.is_some()) {
+    let main = training.map(|manifest| ("data.dataset", manifest));
+    for (key, manifest) in main.into_iter().chain(data.separate.each()) {
+        if manifest.tree.is_some() {
             let message = "this dataset has unchanged files, and no rows; a program gets them with data.files";
             return (vec![Problem::at_path(key, message)], warnings);
         }
@@ -260,10 +263,19 @@ fn problems_and_warnings(
             .unwrap_or_default();
     }
 
-    if let Some(valid) = data.valid {
-        let rows = Rows::All(valid.rows);
-        let checked = validate_validation_rows(&completed, columns, &valid.columns, rows);
+    for (key, separate) in data.separate.each() {
+        let rows = Rows::All(separate.rows);
+        let checked = validate_separate_rows(key, &completed, columns, &separate.columns, rows);
         problems.extend(checked.err().unwrap_or_default());
+    }
+    if let Some(test) = data.separate.test
+        && training
+            .into_iter()
+            .chain(data.separate.valid)
+            .any(|other| other.version == test.version)
+    {
+        let message = "has the rows on which the model is trained or chosen, so its results would be too good; name other rows";
+        problems.push(Problem::at_path(TEST, message));
     }
 
     match memory::check(spec, columns, rows.count(), workers.memory_bytes_max) {
@@ -293,21 +305,21 @@ fn notes_about(
     let classes: Vec<_> = workers.classes.iter().map(String::as_str).collect();
     let mut notes: Vec<_> = precision_note(written, &classes).into_iter().collect();
 
-    if let Some(valid) = data.valid {
-        notes.extend(valid_label_notes(completed, valid));
+    for (key, separate) in data.separate.each() {
+        notes.extend(label_notes(key, completed, separate));
     }
 
     notes.extend(unused_notices(written, columns, rows.count()));
     notes.extend(notices(written, columns, rows.count()));
-    if let (Table::Version(training), Some(valid)) = (data.training, data.valid) {
+    if let (Table::Version(training), Some(valid)) = (data.training, data.separate.valid) {
         notes.extend(valid_notices(written, training, valid));
     }
 
     notes
 }
 
-/// Notes about the labels of `data.valid`: rows without a label, and a positive class without rows.
-fn valid_label_notes(completed: &Spec, valid: &DatasetManifest) -> Vec<String> {
+/// Notes about separate rows without a label, and about a positive class without rows.
+fn label_notes(key: &str, completed: &Spec, valid: &DatasetManifest) -> Vec<String> {
     let name = completed.data.as_ref().and_then(|data| data.label.as_ref());
     let Some(label) = valid
         .columns
@@ -320,7 +332,7 @@ fn valid_label_notes(completed: &Spec, valid: &DatasetManifest) -> Vec<String> {
     let mut notes = Vec::new();
     if label.nulls > 0 {
         notes.push(format!(
-            "data.valid: the label {:?} is empty in {} of {} rows; such rows are left out",
+            "{key}: the label {:?} is empty in {} of {} rows; such rows are left out",
             label.name, label.nulls, valid.rows
         ));
     }
@@ -330,7 +342,7 @@ fn valid_label_notes(completed: &Spec, valid: &DatasetManifest) -> Vec<String> {
     let is_missing = |class: &&str| lists_all_classes && classes.find(class).is_none();
     if let Some(positive) = completed.positive().filter(is_missing) {
         notes.push(format!(
-            "data.valid: no row has the positive class {positive:?}, so no metric shows how well it is found"
+            "{key}: no row has the positive class {positive:?}, so no metric shows how well it is found"
         ));
     }
 

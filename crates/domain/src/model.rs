@@ -5,6 +5,7 @@ pub mod allocation;
 pub mod arguments;
 pub mod checkpoint;
 pub(crate) mod encoding;
+pub mod estimates;
 pub mod fault;
 pub mod gpu_time;
 pub mod hold;

@@ -53,7 +53,7 @@ impl StepFiles {
         // A bare command may run in a huge folder, such as a home, and must not wait for its
         // listing.
         let has_results = sweep.step.file.is_some()
-            || sweep.search.is_some()
+            || sweep.has_several_trials()
             || !program.checkpoint_files.is_empty()
             || program.keep.as_ref().is_some_and(|keep| !keep.is_empty());
         let project = if is_first && has_results && program.files == ["."] {
@@ -79,7 +79,7 @@ impl StepFiles {
             project,
             listed: listed_paths(program),
             found: BTreeSet::new(),
-            outputs_max: if sweep.search.is_some() {
+            outputs_max: if sweep.has_several_trials() {
                 OUTPUTS_OF_TASK_MAX
             } else {
                 LISTED_MAX

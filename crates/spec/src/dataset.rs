@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::Digest;
 use crate::network::{ImagePreprocessing, Network, NetworkInput};
-use crate::spec::{ColumnKind, Embedding, Missing, Spec, Split, SplitBy, Task, is_default};
+use crate::spec::{
+    ColumnKind, Embedding, Missing, Separate, Spec, Split, SplitBy, Task, is_default,
+};
 pub use calendar::{CALENDAR_DAYS, Date, DateInput, DatePart};
 pub use digit_dates::{DIGIT_YEARS, days_of_digits, digits_of_days};
 pub use embedded::Embedded;
@@ -206,6 +208,9 @@ pub struct Preparation {
     /// The version with separate validation rows, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid: Option<Digest>,
+    /// The version with separate test rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test: Option<Digest>,
     pub task: Task,
     pub label: Option<String>,
     pub split: Split,
@@ -252,15 +257,17 @@ pub struct Preparation {
 
 impl Preparation {
     /// The settings in a spec for a dataset version, with its first fold if there are several.
-    /// `None` for a spec without data, or if `data.valid` is not a dataset version yet.
+    /// `None` for a spec without data, or if separate rows are no dataset version yet.
     pub fn of(spec: &Spec, version: Digest) -> Option<Preparation> {
         let data = spec.data.as_ref()?;
+        let versions = data
+            .separate()
+            .try_map(|text| parse_version(text).ok_or(text));
+        let Separate { valid, test } = versions.ok()?;
         Some(Preparation {
             version,
-            valid: match &data.valid {
-                Some(valid) => Some(parse_version(valid)?),
-                None => None,
-            },
+            valid,
+            test,
             task: spec.task?,
             label: data.label.clone(),
             split: Split {
@@ -297,6 +304,17 @@ impl Preparation {
         })
     }
 
+    pub fn separate(&self) -> Separate<Digest> {
+        Separate {
+            valid: self.valid,
+            test: self.test,
+        }
+    }
+
+    pub fn has_test_rows(&self) -> bool {
+        self.split.test > 0.0 || self.test.is_some()
+    }
+
     /// The settings for all folds, starting with this one. Only this one if there are no folds.
     pub fn folds(&self) -> Vec<Preparation> {
         let fold = |fold| Preparation {
@@ -306,14 +324,15 @@ impl Preparation {
         (0..self.split.models()).map(fold).collect()
     }
 
-    /// Where the rows get their features from: the settings for the dataset, and for the validation
-    /// dataset if there is one. These have neither a label nor a split, so all sweeps on a dataset
+    /// Where the rows get their features from: the settings for the dataset, and for each
+    /// separate one. These have neither a label nor a split, so all sweeps on a dataset
     /// version share them. Empty if the rows need no features. A table has one for each of `embed`,
     /// first those of the dataset.
     pub fn sources_of_features(&self) -> Vec<Preparation> {
         let of_version = |version, head: &Preparation| Preparation {
             version,
             valid: None,
+            test: None,
             task: Task::Regression,
             label: None,
             weight: None,
@@ -343,7 +362,9 @@ impl Preparation {
             .filter_map(|name| self.head_on(name))
             .chain(is_head.then(|| self.clone()))
             .collect();
-        let versions = std::iter::once(self.version).chain(self.valid);
+        let versions = std::iter::once(self.version)
+            .chain(self.valid)
+            .chain(self.test);
         let sources = versions.flat_map(|version| heads.iter().map(move |head| (version, head)));
         sources
             .map(|(version, head)| of_version(version, head))

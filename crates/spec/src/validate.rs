@@ -39,7 +39,7 @@ pub use positive::name_positive;
 pub use prepared::{ModelPlan, batches_per_epoch, validate_prepared};
 pub use preview::{Preview, preview};
 pub use several_labels::several_labels;
-pub use split::validate_validation_rows;
+pub use split::validate_separate_rows;
 pub(crate) use unused::{beside, not_used, own_columns};
 pub use unused::{column_list, unused_notices};
 pub use valid_notices::valid_notices;

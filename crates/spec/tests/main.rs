@@ -5,3 +5,4 @@ mod bad_specs;
 mod deployments;
 mod good_specs;
 mod programs;
+mod written;

@@ -53,7 +53,8 @@ def with_files(spec: Mapping[str, Any], folder: Path) -> dict[str, Any]:
         found["data"] = dict(found["data"])
     # A dataset is named after its file, so the name is the same in each call.
     name = re.sub(r"[^A-Za-z0-9_-]", "", str(found.get("name", "")))[:40] or "sweep"
-    for key, suffix in (("dataset", "frame"), ("valid", "valid-frame")):
+    suffixes = {"dataset": "frame", "valid": "valid-frame", "test": "test-frame"}
+    for key, suffix in suffixes.items():
         for place, path in ((found, f"data.{key}"), (found.get("data"), key)):
             if isinstance(place, dict) and is_frame(place.get(path)):
                 file = folder / f"{name}-{suffix}.parquet"

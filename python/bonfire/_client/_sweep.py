@@ -38,13 +38,13 @@ def run(
     wait: bool = True,
     quiet: bool = False,
 ) -> Sweep | Any:
-    """Run a spec, as `bonfire run` does. Returns a `Sweep`, or a `Pipeline` for a file with several specs.
+    """Run a spec, as `bonfire run` does. Returns a `Sweep`, or a `Pipeline` for a file with several specs or with variants.
 
     Raises RuntimeError if the spec is invalid or the sweep does not complete.
 
     Args:
         spec: The path of a spec, or a dictionary with its keys. Paths in a dictionary are relative
-            to the current folder, and `data.dataset` and `data.valid` may be DataFrames.
+            to the current folder, and `data.dataset`, `data.valid` and `data.test` may be DataFrames.
         coordinator: The address of a fleet; by default, trials run on this machine.
         token_file: The file with your token for that fleet.
         data: The results folder on this machine; by default `./bonfire-data`.

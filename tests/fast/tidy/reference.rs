@@ -9,7 +9,8 @@ const METRICS_PAGE: &str = "docs/reference/monitoring.md";
 /// The folder with the documents' types.
 const DOCUMENTS: &str = "crates/domain/src/view";
 /// The types in these files of that folder are never written to a document for users.
-const NOT_WRITTEN: [&str; 4] = [
+const NOT_WRITTEN: [&str; 5] = [
+    "/comparison/choice.rs",
     "/outline.rs",
     "/importance.rs",
     "/selector/per_user.rs",

@@ -117,6 +117,14 @@ def test_a_search_is_widened_and_its_winner_confirmed(reader):
     assert document(reader, "trial show best")["parameters"]["optimizer.lr"] > 3e-3
 
 
+def test_variants_are_tuned_compared_and_reported(reader):
+    shutil.copy(ROOT / "configs/data/digits.csv", reader.path())
+    reader.open("docs/guides/compare.md", {"trials: 6": "parallel: 1, trials: 2", "epochs: 10": "epochs: 3"})
+    reader.follow()
+    assert len(document(reader, "sweep list")) == 4
+    assert reader.path("report.html").read_text().count("<td>digits-") == 2 * 4
+
+
 def test_a_transformer_has_the_same_weights_on_one_worker_and_on_two_machines(reader):
     reader.path("moby_dick.txt").write_text((ROOT / "configs/data/moby_dick.txt").read_text()[:3000])
     reader.open("docs/guides/distributed.md", {"width: 128": "width: 32"})

@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let preparation = Preparation::of(&spec, dataset.version).ok_or("the spec has no data")?;
         let blob = |digest: &Digest| out.join(digest.hex());
         let began = Instant::now();
-        match prepare(&dataset, None, &preparation, &blob, out, &mut |_| true) {
+        match prepare(&dataset, Default::default(), &preparation, &blob, out, &mut |_| true) {
             Ok(prepared) => println!("{}", serde_json::to_string(&prepared)?),
             Err(error) => println!("error: {error}"),
         }

@@ -44,6 +44,8 @@ pub(super) async fn choose(
             // Unless the deployment has version 2, its models take these for plain numbers.
             data.dates_version.get_or_insert(1);
         }
+        // A retraining is judged on new rows instead.
+        data.test = None;
         if let Some(name) = retrain.valid.as_ref().and_then(|one| one.split('@').next()) {
             let newest = documents::version_manifest(&client.fleet, name, None).await?;
             data.valid = Some(format!("{name}@{}", newest.version.hex()));
@@ -144,6 +146,7 @@ async fn with_features_of(
         return Ok(None);
     };
     own.valid = None;
+    own.test = None;
     let name = derived_name(name, ".served");
     let joined = feature::join(client, &name, newest, &mut own).await?;
     Ok(Some(joined.1))

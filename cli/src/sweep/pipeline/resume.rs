@@ -66,7 +66,9 @@ pub fn check_forced(args: &PlanArgs, files: &[SpecFile]) -> Result<(), Error> {
     let steps = || files.iter().map(|file| file.spec.name.as_str());
     let forced = args.rerun.iter().map(|name| ("--rerun", name));
     let mut named = forced.chain(args.keep.iter().map(|name| ("--keep", name)));
-    let Some((flag, unknown)) = named.find(|(_, name)| steps().all(|step| step != *name)) else {
+    let Some((flag, unknown)) =
+        named.find(|(_, name)| files.iter().all(|file| !file.has_name(name)))
+    else {
         return Ok(());
     };
     let hint = match nearest(unknown, steps()) {

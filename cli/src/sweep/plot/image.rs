@@ -37,6 +37,7 @@ enum Anchor {
 }
 
 trait Canvas {
+    fn area(&mut self, _outline: &[(f64, f64)], _colour: Colour) {}
     fn line(&mut self, points: &[(f64, f64)], colour: Colour, width: f64);
     fn text(&mut self, at: (f64, f64), anchor: Anchor, text: &str, colour: Colour);
 }
@@ -87,6 +88,12 @@ fn draw(chart: &Chart, canvas: &mut dyn Canvas) {
             .map(|point| (x(point.0), y(point.1)))
             .filter(|(x, y)| x.is_finite() && y.is_finite())
             .collect();
+        let outline: Vec<_> = line
+            .band
+            .iter()
+            .map(|point| (x(point.0), y(point.1)))
+            .collect();
+        canvas.area(&outline, colour);
         canvas.line(&points, colour, width);
     }
 
@@ -108,6 +115,21 @@ fn css([r, g, b]: Colour) -> String {
 }
 
 impl Canvas for Svg {
+    fn area(&mut self, outline: &[(f64, f64)], colour: Colour) {
+        let points: Vec<String> = outline
+            .iter()
+            .map(|(x, y)| format!("{x:.1},{y:.1}"))
+            .collect();
+        if !points.is_empty() {
+            let _ = writeln!(
+                self.0,
+                "<polygon points=\"{}\" fill=\"{}\" opacity=\"0.2\"/>",
+                points.join(" "),
+                css(colour)
+            );
+        }
+    }
+
     fn line(&mut self, points: &[(f64, f64)], colour: Colour, width: f64) {
         let mut path = String::new();
         for (index, (x, y)) in points.iter().enumerate() {

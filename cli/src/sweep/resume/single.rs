@@ -244,7 +244,7 @@ async fn changed_file(
             .iter()
             .any(|ending| path.to_string_lossy().ends_with(ending));
         let is_harmless = is_report || !in_old_folders.contains(difference);
-        path.file_name() != file.path.file_name()
+        file.paths().all(|own| own.file_name() != path.file_name())
             && (!is_harmless || unrecorded::may_read(program, &sources, path))
     };
     let first = differences(true)?.into_iter().find(counts);

@@ -159,6 +159,10 @@ fn why_not_continued(
         return None;
     }
 
+    // A training that is made longer differs from one that was planned so, as other variants are.
+    if file.variant().is_some() && matched.limits.epochs.is_some() {
+        return Some("train.epochs differs".to_owned());
+    }
     if folder_of(stored) != run.folder.as_ref() {
         return Some("it has more work, but its folder has moved".to_owned());
     }

@@ -7,7 +7,7 @@ use bonfire_client::{Client, Error, documents};
 use bonfire_data::Fingerprints;
 use bonfire_domain::dataset::{DatasetManifest, Encoding, ModelLayout, SeenRows, parse_version};
 use bonfire_domain::glob;
-use bonfire_domain::spec::{Spec, SplitBy};
+use bonfire_domain::spec::{Separate, Spec, SplitBy};
 
 use super::{Source, add_blob};
 
@@ -114,7 +114,7 @@ async fn count(
     };
     // With folds, the later folds validate on the training rows of the first.
     let has_same_rows = source.dataset == Some(dataset.version)
-        && old.valid == new.valid
+        && old.separate() == new.separate()
         && !source.spec.is_warm_start();
     if has_same_rows && old.split == new.split && old.missing == new.missing && new.split.folds == 0
     {
@@ -193,7 +193,13 @@ async fn fingerprints(
         None => None,
     };
 
+    let test = match data.test.as_deref().and_then(parse_version) {
+        Some(version) => documents::manifest(&client.fleet, version).await.ok(),
+        None => None,
+    };
+    let separate = Separate { valid, test };
+
     let (folder, _lock) = client.scratch().map_err(|_| unreadable)?;
-    let found = copies::fingerprints(client, spec, dataset, valid.as_ref(), folder.path());
+    let found = copies::fingerprints(client, spec, dataset, separate.as_ref(), folder.path());
     found.await.map_err(|_| unreadable)
 }

@@ -3,6 +3,7 @@
 mod asks;
 pub(crate) mod blobs;
 pub(crate) mod claims;
+mod comparison;
 mod coordinators;
 mod datasets;
 mod deleted_sweeps;
@@ -55,6 +56,7 @@ pub(crate) fn routes(store: Option<&Store>) -> Router<Context> {
         .route("/readyz", get(ready))
         .route("/metrics", get(scrape))
         .merge(blob_routes)
+        .merge(comparison::routes())
         .merge(coordinators::routes())
         .merge(mlflow::routes())
         .merge(outputs::routes())

@@ -60,6 +60,7 @@ const FILES: &[(&str, &str)] = &files![
     "uplot.css",
     "uplot.js",
     "uplot.LICENSE",
+    "variants.js",
 ];
 const INDEX_HTML: &str = include_str!("../pages/index.html");
 

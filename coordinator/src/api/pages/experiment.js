@@ -23,6 +23,7 @@ import {
 } from "./runs.js";
 import { byInterest, isTechnical } from "./series.js";
 import { PAGE_ROWS, chosenOrder, chosenPage, grid, pager, table } from "./table.js";
+import { comparisonCard, readComparison } from "./variants.js";
 
 /** Without ticks, the charts show this many runs from the top of the table. */
 const PLOTTED = 5;
@@ -150,7 +151,7 @@ function nameColumn(plotted, isGrouped) {
 }
 
 export function experimentPage(id) {
-  let experiment, objective, refusal;
+  let experiment, objective, refusal, comparison;
   let [rows, total, plotted, isGrouped] = [[], 0, null, false];
   /** The default columns only grow, so that they do not jump when the rows change. */
   let defaults = [];
@@ -193,6 +194,8 @@ export function experimentPage(id) {
       await reading;
       [rows, total, refusal] = [[], 0, error.message];
     }
+    // Without trials, the name of the experiment might be taken for the start of a sweep's name.
+    if (objective) comparison = await readComparison(experiment.name);
   }
 
   async function loadMore() {
@@ -267,6 +270,7 @@ export function experimentPage(id) {
         beside: [amount, sweeps.map((sweep) => quiet("sweep ", sweepLink(sweep)))],
         actions: [deleteButton(), compareButton()],
       }),
+      comparison && comparisonCard(comparison),
       h(
         "div",
         { class: "split" },

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bonfire_data::Fingerprints;
 use bonfire_domain::dataset::{Column, DISTINCT_MAX, DatasetManifest, Preparation};
-use bonfire_domain::spec::{Spec, Task};
+use bonfire_domain::spec::{Separate, Spec, Task};
 use bonfire_domain::validate::feature_columns;
 
 use super::files;
@@ -111,8 +111,7 @@ impl Copies {
     }
 }
 
-/// Downloads the files of the versions into `folder`, and hashes the training and validation rows
-/// of a spec.
+/// Downloads the files of the versions into `folder`, and hashes the rows of each part of a spec.
 ///
 /// # Errors
 /// The files cannot be read, or do not fit the spec.
@@ -120,13 +119,13 @@ pub async fn fingerprints(
     client: &Client,
     spec: &Spec,
     dataset: &DatasetManifest,
-    valid: Option<&DatasetManifest>,
+    separate: Separate<&DatasetManifest>,
     folder: &Path,
 ) -> Result<Fingerprints, Error> {
     let Some(mut preparation) = Preparation::of(spec, dataset.version) else {
         return Ok(Fingerprints::default());
     };
-    for version in std::iter::once(dataset).chain(valid) {
+    for version in std::iter::once(dataset).chain(separate.each().map(|(_, one)| one)) {
         files::fetch(client, version, folder).await?;
     }
     // The layout of a warm start's source decides about the split. Before the submission, the fleet
@@ -140,7 +139,7 @@ pub async fn fingerprints(
     let blob = |digest: &_| files::path(folder, digest);
     Ok(bonfire_data::fingerprints(
         dataset,
-        valid,
+        separate,
         &preparation,
         &blob,
     )?)

@@ -7,7 +7,7 @@ use bonfire_domain::classes::Positive;
 use bonfire_domain::dataset::{Column, DatasetManifest, OutputShape};
 use bonfire_domain::draft::quoted;
 use bonfire_domain::scoring::Metric;
-use bonfire_domain::spec::{DataSpec, Spec, Task};
+use bonfire_domain::spec::{DataSpec, Separate, Spec, Task};
 use bonfire_domain::validate::{feature_columns, several_labels};
 
 use crate::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
@@ -19,6 +19,8 @@ use crate::{Client, Error, documents, text};
 
 /// Of a larger dataset, only some files are read, at least one.
 const BYTES_MAX: u64 = 64 << 20;
+/// The share of `data.test` that may be copies. Many public datasets have a few.
+const TEST_COPIES_MAX: f64 = 0.05;
 /// Maximum number of columns that a note names.
 const NAMED_MAX: usize = 10;
 
@@ -73,56 +75,80 @@ fn part_of(dataset: &DatasetManifest, bytes: u64) -> DatasetManifest {
 }
 
 /// Looks for validation rows that are copies of training rows, and makes a random split keep them
-/// together. Returns a note if there are some. If the rows cannot be divided, the trials say why.
+/// together. Returns a note if there are some, and one for such rows in `data.test`. If the rows
+/// cannot be divided, the trials say why.
 ///
 /// - `spec`: with the settings that depend on the data.
-/// - `valid`: the version of `data.valid`.
+///
+/// # Errors
+/// So many rows of `data.test` are copies that it tests nothing new.
 pub async fn keep_copies_together(
     client: &Client,
     spec: &mut Spec,
     dataset: &DatasetManifest,
-    valid: Option<&DatasetManifest>,
-) -> Option<String> {
-    if spec.program.is_some() {
-        return None;
-    }
-    let (folder, _lock) = client.scratch().ok()?;
+    separate: Separate<&DatasetManifest>,
+) -> Result<Vec<String>, Error> {
     let equality = Equality::of(spec, dataset);
     // In one dataset, such rows repeat as often across the split as among the training rows.
-    if equality == Equality::Common && valid.is_none() {
-        return None;
+    let checks_validation = equality != Equality::Common || separate.valid.is_some();
+    if spec.program.is_some() || (!checks_validation && separate.test.is_none()) {
+        return Ok(Vec::new());
     }
+    let Ok((folder, _lock)) = client.scratch() else {
+        return Ok(Vec::new());
+    };
     let bytes = match equality {
         Equality::Copy => MEDIA_BYTES_MAX,
         _ => BYTES_MAX,
     };
     let part = part_of(dataset, bytes);
-    let valid_part = valid.map(|valid| part_of(valid, bytes));
-    let found = copies::fingerprints(client, spec, &part, valid_part.as_ref(), folder.path())
-        .await
-        .ok()?;
-    let mut copies = Copies::new(found.training, equality);
-    copies.add(found.validation);
-    let (known, rows) = copies.found()?;
-    let within = if part == *dataset && valid_part.as_ref() == valid {
+    let separate_parts = separate.map(|one| part_of(one, bytes));
+    let found =
+        copies::fingerprints(client, spec, &part, separate_parts.as_ref(), folder.path()).await;
+    let Ok(found) = found else {
+        return Ok(Vec::new());
+    };
+    let within = if part == *dataset && separate_parts.as_ref() == separate {
         ""
     } else {
         "in a part of the data, "
     };
-    // A checkpoint continues with the split that it began with.
-    if spec.has_random_split() && spec.continuation.checkpoint.is_none() {
-        spec.data.as_mut()?.split.copies_together = true;
-        return Some(format!(
-            "{within}{known} of {rows} validation rows would be copies of training rows, so the split keeps equal rows together"
-        ));
-    }
-    let advice = match valid {
-        Some(_) => "remove them from data.dataset or data.valid",
-        None => "remove repeated rows",
+    let copies_among = |rows: &[u64], known: Vec<u64>| {
+        let mut copies = Copies::new(known, equality);
+        copies.add(rows.iter().copied());
+        copies.found()
     };
-    Some(format!(
-        "{within}{known} of {rows} validation rows are copies of training rows, so the results will be too good: {advice}"
-    ))
+
+    let mut notes = Vec::new();
+    if checks_validation
+        && let Some((known, rows)) = copies_among(&found.validation, found.training.clone())
+    {
+        // A checkpoint continues with the split that it began with.
+        let can_change = spec.has_random_split() && spec.continuation.checkpoint.is_none();
+        let advice = match separate.valid {
+            Some(_) => "remove them from data.dataset or data.valid",
+            None => "remove repeated rows",
+        };
+        notes.push(if can_change && let Some(data) = &mut spec.data {
+            data.split.copies_together = true;
+            format!("{within}{known} of {rows} validation rows would be copies of training rows, so the split keeps equal rows together")
+        } else {
+            format!("{within}{known} of {rows} validation rows are copies of training rows, so the results will be too good: {advice}")
+        });
+    }
+    if separate.test.is_some()
+        && let Some((known, rows)) =
+            copies_among(&found.test, [found.training, found.validation].concat())
+    {
+        let text = format!(
+            "{within}{known} of {rows} rows of data.test are copies of training or validation rows, so its scores are too good: remove them from one side"
+        );
+        if known as f64 > TEST_COPIES_MAX * rows as f64 {
+            return Err(Error::invalid(text).context(&spec.name));
+        }
+        notes.push(text);
+    }
+    Ok(notes)
 }
 
 /// A note if classes look like several labels.

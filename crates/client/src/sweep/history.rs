@@ -67,8 +67,9 @@ impl History {
         let sources = files.iter().flat_map(|file| file.spec.step.sources());
         let inputs: BTreeSet<&str> = sources.map(|source| source.sweep).collect();
 
-        let new_step = |spec: &Spec| {
-            let is_kept = keep.contains(&spec.name);
+        let new_step = |file: &SpecFile| {
+            let spec = &file.spec;
+            let is_kept = keep.iter().any(|name| file.has_name(name));
             let mut leftovers = leftovers::find(spec, &runs, inputs.contains(spec.name.as_str()));
             if is_kept && leftovers.may_be_wanted {
                 leftovers.is_wanted = !std::mem::take(&mut leftovers.checkpoints).is_empty();
@@ -76,7 +77,7 @@ impl History {
             Step {
                 name: spec.name.clone(),
                 is_single: spec.step.file.is_none(),
-                is_forced: rerun.contains(&spec.name),
+                is_forced: rerun.iter().any(|name| file.has_name(name)),
                 is_kept,
                 runs_in_place: spec.runs_in_place(),
                 runs_in_copy: spec.program.is_some() && !spec.runs_in_place(),
@@ -85,7 +86,7 @@ impl History {
             }
         };
         History {
-            steps: files.iter().map(|file| new_step(&file.spec)).collect(),
+            steps: files.iter().map(new_step).collect(),
             runs,
             equal: BTreeMap::new(),
             ancestors: ancestors(files),
@@ -153,12 +154,10 @@ impl History {
 
     /// A folder is listed once, however many steps run there.
     fn project(&mut self, folder: &str) -> Vec<String> {
-        let paths = self.projects.entry(folder.to_owned()).or_insert_with(|| {
-            let names = listing::names_in_project(folder)
-                .into_iter()
-                .take(LISTED_MAX);
-            names.map(|name| path_in(folder, &name)).collect()
-        });
+        let paths = self
+            .projects
+            .entry(folder.to_owned())
+            .or_insert_with(|| files_of_project(folder));
         paths.clone()
     }
 
@@ -437,4 +436,12 @@ async fn judge_files(
         &run.changed_variables,
     ));
     Ok(verdict)
+}
+
+/// The paths of the code and the settings in a folder.
+pub(super) fn files_of_project(folder: &str) -> Vec<String> {
+    let names = listing::names_in_project(folder)
+        .into_iter()
+        .take(LISTED_MAX);
+    names.map(|name| path_in(folder, &name)).collect()
 }

@@ -15,8 +15,8 @@ use serde::Deserialize;
 
 use crate::dataset::import::Import;
 use crate::dataset::{feature, find, not_from_files, usable_name};
-use crate::sweep::spec_file::{SpecFile, SpecRows};
-use crate::sweep::submit::valid_name;
+use crate::sweep::spec_file::{SpecFile, SpecRows, TEST, VALID};
+use crate::sweep::submit::separate_name;
 use crate::{Client, Error, documents, text};
 
 /// How far the clock of a file system may be behind that of the coordinator.
@@ -38,12 +38,14 @@ pub async fn for_apply(
     let mut has_changed = false;
     file.is_applied = true;
     let dataset = file.dataset_name().unwrap_or_default();
-    let valid = match &file.valid {
-        SpecRows::Files(path) => valid_name(path, &dataset),
-        _ => String::new(),
-    };
+    let [valid, test] =
+        [VALID, TEST].map(|key| separate_name(file, key, &dataset).unwrap_or_default());
     let options = file.import_options();
-    for (rows, name) in [(&mut file.source, dataset), (&mut file.valid, valid)] {
+    for (rows, name) in [
+        (&mut file.source, dataset),
+        (&mut file.valid, valid),
+        (&mut file.test, test),
+    ] {
         if let SpecRows::Files(path) = rows
             && let Some(newest) = find(client, &name).await?
             && let Some(times) = followed_by(client, &name).await?.or(retrains.then(Vec::new))

@@ -9,16 +9,16 @@ use std::time::{Duration, UNIX_EPOCH};
 use bonfire_domain::Digest;
 use bonfire_domain::model::step_settings;
 use bonfire_domain::spec::{
-    Problem, STEPS_MAX, Spec, TEXT_BYTES_MAX, nearest, order_steps, split_documents,
+    Problem, STEPS_MAX, Spec, TEXT_BYTES_MAX, Written, nearest, order_steps, split_documents,
 };
 use bonfire_domain::view::{StepRuns, StepRunsQuery, SweepRow, time_of};
 use bonfire_proto::bodies::{ResumeBody, StepBody};
 use bonfire_proto::client::Fleet;
 use bonfire_store::checkout::small_digest;
 
-use super::spec_file::{SpecFile, problems_failure};
+use super::spec_file::SpecFile;
 use super::submit::Submission;
-use super::{named_files, own};
+use super::{extended, named_files, own};
 use crate::{Client, Error, ErrorKind, documents};
 
 /// The specs of a file, each after its predecessors. An override is for all specs, unless its path
@@ -31,35 +31,55 @@ pub fn read(
     text: Vec<u8>,
     overrides: &[(String, String)],
 ) -> Result<Vec<SpecFile>, Error> {
-    let texts = split_documents(&text);
-    let names_step = overrides.iter().any(|(key, _)| key.contains(':'));
-    if (texts.len() == 1 && !names_step) || text.len() > TEXT_BYTES_MAX {
-        return Ok(vec![SpecFile::of_text(path, text, overrides)?]);
+    let mut texts = split_documents(&text);
+    if texts.len() == 1 || text.len() > TEXT_BYTES_MAX {
+        texts = vec![text];
     }
-
-    if texts.len() > STEPS_MAX {
-        return Err(Error::invalid(format!(
+    let too_many = || {
+        Error::invalid(format!(
             "{} has more than {STEPS_MAX} specs",
             path.display()
-        )));
+        ))
+    };
+    if texts.len() > STEPS_MAX {
+        return Err(too_many());
     }
 
+    let is_one = texts.len() == 1 && overrides.iter().all(|(key, _)| !key.contains(':'));
     let mut files = Vec::new();
-    let mut problems = Vec::new();
-    for own in texts {
-        match read_step(path, own, overrides) {
-            Ok(file) => files.push(file),
-            Err(failure) => problems.extend(failure.problems),
+    let mut failures = Vec::new();
+    for text in texts {
+        let mut variants = extended::read(path, text).into_variants();
+        if is_one && variants[0].variant().is_none() {
+            return Ok(vec![SpecFile::of_written(variants.remove(0), overrides)?]);
+        }
+        // Other variants would mostly repeat the problems of the first one.
+        match variants
+            .into_iter()
+            .map(|one| read_step(one, overrides))
+            .collect::<Result<Vec<_>, _>>()
+        {
+            Ok(steps) => files.extend(steps),
+            Err(failure) => failures.push(failure),
+        }
+        if files.len() > STEPS_MAX {
+            return Err(too_many());
         }
     }
 
-    if !problems.is_empty() {
-        return Err(problems_failure(&problems, path, &text));
+    let join = |mut all: Error, next: Error| {
+        all.problems.extend(next.problems);
+        all.details += &next.details;
+        all.text = format!("{} problems in {}", all.problems.len(), path.display());
+        all
+    };
+    if let Some(failure) = failures.into_iter().reduce(join) {
+        return Err(failure);
     }
 
     let mut addressed = overrides.iter().filter_map(|(key, _)| key.split_once(':'));
     if let Some((step, key)) =
-        addressed.find(|(step, _)| files.iter().all(|file| file.spec.name != *step))
+        addressed.find(|(step, _)| files.iter().all(|file| !file.has_name(step)))
     {
         return Err(Error::invalid(format!(
             "--set {step}:{key}: {} has no step {step}",
@@ -76,24 +96,20 @@ pub fn read(
         .collect())
 }
 
-fn read_step(
-    path: &Path,
-    text: Vec<u8>,
-    overrides: &[(String, String)],
-) -> Result<SpecFile, Error> {
-    let for_step = |name: &str| -> Vec<(String, String)> {
+fn read_step(written: Written, overrides: &[(String, String)]) -> Result<SpecFile, Error> {
+    let for_step = |file: Option<&SpecFile>| -> Vec<(String, String)> {
         let own = overrides
             .iter()
             .filter_map(|(key, value)| match key.split_once(':') {
-                Some((step, key)) => (step == name).then(|| (key.to_owned(), value.clone())),
+                Some((step, key)) => file
+                    .is_some_and(|file| file.has_name(step))
+                    .then(|| (key.to_owned(), value.clone())),
                 None => Some((key.clone(), value.clone())),
             });
         own.collect()
     };
-    let name = SpecFile::of_text(path, text.clone(), &for_step(""))?
-        .spec
-        .name;
-    SpecFile::of_text(path, text, &for_step(&name)).map(as_step)
+    let named = SpecFile::of_written(written.clone(), &for_step(None))?;
+    SpecFile::of_written(written, &for_step(Some(&named))).map(as_step)
 }
 
 /// Makes a spec a step of the pipeline in its file.
@@ -257,7 +273,7 @@ pub fn step_body(file: &SpecFile, submission: Submission) -> Result<StepBody, Er
 /// # Errors
 /// The fleet's refusal.
 pub async fn submit(client: &Client, body: &ResumeBody) -> Result<Vec<String>, Error> {
-    if !body.continued.is_empty() || !body.cancelled.is_empty() {
+    if !body.continued.is_empty() || !body.cancelled.is_empty() || !body.variants.is_empty() {
         client.api().post("/v1/steps/resume", body).await
     } else if body.steps.is_empty() {
         Ok(Vec::new())

@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 use bonfire_domain::admission::paths::script_of;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::secrets::{token, written_secrets};
-use bonfire_domain::spec::{Problem, Program};
+use bonfire_domain::spec::{Problem, Program, SEED, parameter_names};
 use bonfire_store::credentials::{Filter, left_out_note};
 
 use crate::dataset::import::interrupted;
 use crate::sweep::files::{Files, IGNORE_FILE, is_environment, product_of, root_of};
 use crate::sweep::spec_file::SpecFile;
-use crate::sweep::{build, left_out};
+use crate::sweep::step_files::unrecorded;
+use crate::sweep::{build, history, left_out};
 use crate::{Client, Error};
 
 /// Maximum number of warnings about files that are left out.
@@ -104,6 +105,7 @@ fn check_own_token(client: &Client, files: &Files) -> Result<(), Error> {
 /// What is missing, at its position in the spec.
 pub fn check(file: &SpecFile) -> Result<(), Error> {
     check_secrets(file)?;
+    check_seed(file)?;
     let files = file.program_files()?;
     let Some(program) = file
         .spec
@@ -164,6 +166,36 @@ pub fn check(file: &SpecFile) -> Result<(), Error> {
         )
     };
     problem("command", message)
+}
+
+/// Refuses `train.seeds` for a program that would repeat one training.
+fn check_seed(file: &SpecFile) -> Result<(), Error> {
+    let Some(program) = &file.spec.program else {
+        return Ok(());
+    };
+    let takes_seed = |text: &str| {
+        let imports_it =
+            |line: &str| line.starts_with("from bonfire import") && line.contains(SEED);
+        text.contains("BONFIRE_SEED")
+            || text.contains("bonfire.seed")
+            || text.lines().any(imports_it)
+    };
+    let is_passed = |word: &String| word.contains("{seed") || takes_seed(word);
+    // The crates for Rust programs read the seed by themselves.
+    let gets_seed = program.command.iter().any(is_passed)
+        || program.build.is_some()
+        || parameter_names(&file.spec).contains(SEED);
+    if gets_seed || file.spec.repeats_of_winner() == 0 {
+        return Ok(());
+    }
+
+    let sources = unrecorded::sources(file, history::files_of_project)?;
+    if sources.values().any(|text| takes_seed(text)) {
+        return Ok(());
+    }
+    let message = "the program does not get the seed, so all its runs would be the same: add \"--seed={seed}\" to its command, or read \
+                   bonfire.seed or BONFIRE_SEED in its code";
+    Err(file.problems(vec![Problem::at_path("train.seeds", message)]))
 }
 
 /// Why a path is not uploaded, and how to change that.

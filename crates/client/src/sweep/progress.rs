@@ -238,6 +238,7 @@ mod tests {
     pub(super) fn progress(counts: &[(&str, u32)], limit: Option<u32>) -> SweepProgress {
         let best = BestDocument {
             test: BTreeMap::new(),
+            test_of_repeats: BTreeMap::new(),
             no_weights: None,
             checkpoint: None,
             confirmed: None,

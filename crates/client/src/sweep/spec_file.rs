@@ -7,19 +7,19 @@ use bonfire_data::{COMPRESSED, DataError, EXTENSIONS, ImportOptions, Peek};
 use bonfire_domain::dataset::Column;
 use bonfire_domain::model::arguments::argument_warnings;
 use bonfire_domain::spec::{
-    ColumnKind, DataSpec, Problem, Spec, SpecText, check, place, render_problems, warnings,
+    ColumnKind, DataSpec, Problem, Spec, SpecText, Written, render_problems, warnings,
 };
-use bonfire_domain::validate::{Rows, complete, validate, validate_validation_rows};
+use bonfire_domain::validate::{Rows, complete, validate, validate_separate_rows};
 
 use crate::dataset::feature;
 use crate::dataset::name::{dataset_name, derived_name};
 use crate::sweep::files::Files;
-use crate::sweep::{data_files, program};
+use crate::sweep::{data_files, extended, program};
 use crate::{Error, text};
 
-/// Fields for the training rows and the validation rows.
+pub use bonfire_domain::spec::{TEST, VALID};
+
 pub const DATASET: &str = "data.dataset";
-pub const VALID: &str = "data.valid";
 
 /// A valid spec and the source of its rows.
 #[derive(Clone, Debug)]
@@ -29,6 +29,7 @@ pub struct SpecFile {
     pub source: SpecRows,
     /// Separate validation rows, if there are any.
     pub valid: SpecRows,
+    pub test: SpecRows,
     /// The virtual environment on this machine that the command uses.
     pub environment: Option<PathBuf>,
     /// Whether `apply` submits it, which never puts old rows back.
@@ -38,7 +39,7 @@ pub struct SpecFile {
     pub is_outdated: bool,
     /// The path of `--from-checkpoint`.
     pub checkpoint: Option<PathBuf>,
-    text: Vec<u8>,
+    written: Written,
     /// Settings of `--set`.
     overrides: Vec<(String, String)>,
 }
@@ -69,10 +70,19 @@ impl SpecFile {
         text: Vec<u8>,
         overrides: &[(String, String)],
     ) -> Result<SpecFile, Error> {
-        let path = path.to_owned();
-        let mut spec = check(&text, overrides)
-            .map_err(|problems| problems_failure(&problems, &path, &text))?;
-        let folder = path.parent().unwrap_or(Path::new(""));
+        SpecFile::of_written(extended::read(path, text), overrides)
+    }
+
+    /// Like [`SpecFile::of_text`], also for a variant.
+    pub(super) fn of_written(
+        mut written: Written,
+        overrides: &[(String, String)],
+    ) -> Result<SpecFile, Error> {
+        extended::unify_paths(&mut written);
+        let mut spec = written
+            .check(overrides)
+            .map_err(|problems| failure_of(problems, &written))?;
+        let folder = written.folder();
         let environment = spec
             .program
             .as_mut()
@@ -88,26 +98,28 @@ impl SpecFile {
         }
 
         let data = spec.data.as_ref().filter(|_| !spec.awaits_rows());
-        let find = |key: &str, written: Option<&String>| {
-            let source = written.map_or(Ok(SpecRows::None), |written| find_source(&path, written));
+        let find = |key: &str, text: Option<&String>| {
+            let source = text.map_or(Ok(SpecRows::None), |text| find_source(folder, text));
             source.map_err(|message| {
                 let problems = vec![Problem::at_path(key, message)];
-                data_problems(problems, &path, &text, overrides)
+                data_problems(problems, &written, overrides)
             })
         };
         let source = find(DATASET, data.map(|data| &data.dataset))?;
         let valid = find(VALID, data.and_then(|data| data.valid.as_ref()))?;
+        let test = find(TEST, data.and_then(|data| data.test.as_ref()))?;
 
         Ok(SpecFile {
-            path,
+            path: written.files()[0].path.clone(),
             spec,
             source,
             valid,
+            test,
             environment,
             is_applied: false,
             is_outdated: false,
             checkpoint: None,
-            text,
+            written,
             overrides: overrides.to_vec(),
         })
     }
@@ -136,7 +148,8 @@ impl SpecFile {
             path: sweep.into(),
             source: rows(0).unwrap_or_else(|| stored(data.map(|data| &data.dataset))),
             valid: rows(1).unwrap_or_else(|| stored(data.and_then(|data| data.valid.as_ref()))),
-            text: spec.resolved_yaml().into_bytes(),
+            test: stored(data.and_then(|data| data.test.as_ref())),
+            written: extended::read(Path::new(sweep), spec.resolved_yaml().into_bytes()),
             spec,
             environment: None,
             is_applied: false,
@@ -163,7 +176,7 @@ impl SpecFile {
             return Ok(None);
         }
         self.check_columns(&peeked.columns, rows_of(&peeked))?;
-        self.check_valid_data(&peeked.columns, peeked.rows)?;
+        self.check_separate_data(&peeked.columns, peeked.rows)?;
         Ok(Some(peeked))
     }
 
@@ -197,14 +210,29 @@ impl SpecFile {
         })?;
         // A change of one step must not change the code of all steps, and a webhook is a secret.
         if self.spec.step.file.is_some() || !webhook.is_empty() {
-            files.leave_out(&self.path);
+            self.paths().for_each(|path| files.leave_out(path));
         }
         Ok(files)
     }
 
     /// The folder to which paths in the spec are relative.
     pub fn folder(&self) -> &Path {
-        self.path.parent().unwrap_or(Path::new(""))
+        self.written.folder()
+    }
+
+    /// Its own file, and those that it extends.
+    pub fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.written.files().iter().map(|file| file.path.as_path())
+    }
+
+    /// Whether a user means this step, by the name of its sweep or of its variant.
+    pub fn has_name(&self, name: &str) -> bool {
+        self.spec.name == name || self.variant() == Some(name)
+    }
+
+    /// Its name under `variants`.
+    pub fn variant(&self) -> Option<&str> {
+        self.written.variant()
     }
 
     /// The data settings, if rows are joined with feature views.
@@ -257,7 +285,7 @@ impl SpecFile {
 
     /// Which settings are written in the spec, and which are defaults.
     pub fn written(&self) -> Option<SpecText> {
-        SpecText::of(&self.text, &self.overrides)
+        self.written.text(&self.overrides)
     }
 
     /// Probable mistakes. Those in a field have their problem, and their text shows its line.
@@ -267,12 +295,10 @@ impl SpecFile {
         if let Some(written) = self.written() {
             problems.extend(written.keys_without_effect(&self.spec));
         }
-        place(&mut problems, &self.text);
-        let text = String::from_utf8_lossy(&self.text);
+        self.written.place(&mut problems);
         let in_fields = problems.into_iter().map(|problem| {
             // The line with `env` may have a secret.
-            let source = if problem.path == "env" { "" } else { &text };
-            let rendered = problem.render(&self.path.display().to_string(), source);
+            let rendered = self.written.render(&problem, problem.path != "env");
             (Some(problem), rendered.trim_end().to_owned())
         });
         let others = program::warnings(self).into_iter();
@@ -281,23 +307,42 @@ impl SpecFile {
             .collect()
     }
 
-    /// Reads the first rows of the validation files, if there are any, and compares them with the
-    /// columns of the dataset. Returns the import options.
+    /// The rows that [`DATASET`], [`VALID`] or [`TEST`] names.
+    pub fn rows(&self, key: &str) -> &SpecRows {
+        match key {
+            VALID => &self.valid,
+            TEST => &self.test,
+            _ => &self.source,
+        }
+    }
+
+    /// Compares the first validation and test rows in files with the columns of the dataset.
     ///
     /// # Errors
     /// As [`SpecFile::check_data`].
-    pub fn check_valid_data(
+    pub fn check_separate_data(&self, columns: &[Column], dataset_rows: u64) -> Result<(), Error> {
+        [VALID, TEST]
+            .iter()
+            .try_for_each(|key| self.separate_options(key, columns, dataset_rows).map(drop))
+    }
+
+    /// [`SpecFile::check_separate_data`] for one setting. Returns its import options.
+    ///
+    /// # Errors
+    /// As [`SpecFile::check_data`].
+    pub(super) fn separate_options(
         &self,
+        key: &str,
         columns: &[Column],
         dataset_rows: u64,
     ) -> Result<ImportOptions, Error> {
         let mut options = self.import_options();
-        let SpecRows::Files(source) = &self.valid else {
+        let SpecRows::Files(source) = self.rows(key) else {
             return Ok(options);
         };
         let peek = |options: &ImportOptions| {
             let peeked = bonfire_data::peek(source, options);
-            peeked.map_err(|e| self.data_failure(VALID, e))
+            peeked.map_err(|e| self.data_failure(key, e))
         };
         let mut peeked = peek(&options)?;
         // Text columns that only have numbers or empty cells here are still read as texts.
@@ -311,23 +356,30 @@ impl SpecFile {
             options.types.extend(types);
             peeked = peek(&options)?;
         }
-        self.check_valid_columns(columns, dataset_rows, &peeked.columns, rows_of(&peeked))?;
+        self.check_separate_columns(
+            key,
+            columns,
+            dataset_rows,
+            &peeked.columns,
+            rows_of(&peeked),
+        )?;
         Ok(options)
     }
 
-    /// Checks the columns of the validation rows against those of the dataset.
+    /// Checks the columns of separate rows against those of the dataset.
     ///
     /// # Errors
-    /// All problems, at the position of `data.valid`.
-    pub fn check_valid_columns(
+    /// All problems, at the position of `key`.
+    pub(super) fn check_separate_columns(
         &self,
+        key: &str,
         columns: &[Column],
         dataset_rows: u64,
-        valid: &[Column],
+        separate: &[Column],
         rows: Rows,
     ) -> Result<(), Error> {
         let spec = complete(&self.spec, columns, dataset_rows);
-        validate_validation_rows(&spec, columns, valid, rows)
+        validate_separate_rows(key, &spec, columns, separate, rows)
             .map_err(|problems| self.problems(problems))
     }
 
@@ -373,21 +425,26 @@ impl SpecFile {
     /// Assumptions about how to read the files, one sentence each.
     pub fn notices(&self, peeked: &Peek) -> Vec<String> {
         let read = peeked.notices.iter().map(ToString::to_string);
-        let valid = match &self.valid {
-            SpecRows::Files(source) => bonfire_data::peek(source, &self.import_options()).ok(),
-            _ => None,
+        let of_separate = |key: &'static str| {
+            let notices = match self.rows(key) {
+                SpecRows::Files(source) => {
+                    bonfire_data::peek(source, &self.import_options()).map(|own| own.notices)
+                }
+                _ => Ok(Vec::new()),
+            };
+            let new = notices
+                .into_iter()
+                .flatten()
+                .filter(|notice| !peeked.notices.contains(notice));
+            new.map(move |notice| format!("{key}: {notice}"))
         };
-        let valid = valid
-            .into_iter()
-            .flat_map(|valid| valid.notices)
-            .filter(|notice| !peeked.notices.contains(notice))
-            .map(|notice| format!("{VALID}: {notice}"));
-        read.chain(valid).collect()
+        read.chain([VALID, TEST].into_iter().flat_map(of_separate))
+            .collect()
     }
 
     /// The error for problems that were found with the data. It shows their positions in the spec.
     pub fn problems(&self, problems: Vec<Problem>) -> Error {
-        data_problems(problems, &self.path, &self.text, &self.overrides)
+        data_problems(problems, &self.written, &self.overrides)
     }
 
     /// Converts an error of the data for the field `key`. If the source is missing or unsuitable,
@@ -417,8 +474,7 @@ pub fn rows_of(peeked: &Peek) -> Rows {
 /// `--set`.
 fn data_problems(
     problems: Vec<Problem>,
-    path: &Path,
-    text: &[u8],
+    written: &Written,
     overrides: &[(String, String)],
 ) -> Error {
     let override_of = |problem: &Problem| {
@@ -436,9 +492,25 @@ fn data_problems(
             problem.message = format!("--set {path}={value}: {}", problem.message);
         }
     }
-    place(&mut in_file, text);
+    written.place(&mut in_file);
     in_file.append(&mut overridden);
-    problems_failure(&in_file, path, text)
+    failure_of(in_file, written)
+}
+
+fn failure_of(problems: Vec<Problem>, written: &Written) -> Error {
+    let count = text::count(problems.len() as u64, "problem");
+    let variant = written
+        .variant()
+        .map(|name| format!("the variant {} of ", text::visible(name)));
+    let file = written.files()[0].path.display();
+    Error {
+        details: problems
+            .iter()
+            .map(|problem| written.render(problem, true))
+            .collect(),
+        problems,
+        ..Error::invalid(format!("{count} in {}{file}", variant.unwrap_or_default()))
+    }
 }
 
 /// The error for the problems of a file, each with its line.
@@ -452,27 +524,17 @@ pub fn problems_failure(problems: &[Problem], path: &Path, text: &[u8]) -> Error
     }
 }
 
-/// Resolves `data.dataset` or `data.valid`. Paths are relative to the spec file. A single word that
-/// is no file is a dataset in the fleet.
-fn find_source(spec: &Path, written: &str) -> Result<SpecRows, String> {
+/// Resolves a setting with rows. A single word that is no file is a dataset in the fleet.
+fn find_source(folder: &Path, written: &str) -> Result<SpecRows, String> {
     if written.contains("://") {
         return Err(format!(
             "{written} is an address: add it with bonfire dataset add, and write the dataset's name here"
         ));
     }
-    let path = spec.parent().unwrap_or(Path::new("")).join(written);
+    let path = folder.join(written);
     // Removes a `.` from the middle of the path.
     let path: PathBuf = path.components().collect();
-    let extension = Path::new(written)
-        .extension()
-        .and_then(|e| e.to_str())
-        .unwrap_or_default()
-        .to_ascii_lowercase();
-    let looks_like_files = written.contains(['/', '*', '?', '['])
-        || written.starts_with('.')
-        || EXTENSIONS.contains(&extension.as_str())
-        || COMPRESSED.contains(&extension.as_str());
-    if looks_like_files || path.exists() {
+    if looks_like_files(written) || path.exists() {
         return Ok(SpecRows::Files(path));
     }
     let (name, version) = match written.split_once('@') {
@@ -483,6 +545,18 @@ fn find_source(spec: &Path, written: &str) -> Result<SpecRows, String> {
         name: name.to_owned(),
         version,
     })
+}
+
+pub(super) fn looks_like_files(written: &str) -> bool {
+    let extension = Path::new(written)
+        .extension()
+        .and_then(|e| e.to_str())
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    written.contains(['/', '*', '?', '['])
+        || written.starts_with('.')
+        || EXTENSIONS.contains(&extension.as_str())
+        || COMPRESSED.contains(&extension.as_str())
 }
 
 #[cfg(test)]

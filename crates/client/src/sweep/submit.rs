@@ -12,7 +12,7 @@ use bonfire_domain::admission::{
 use bonfire_domain::dataset::{Column, DatasetManifest, parse_version};
 use bonfire_domain::model::origin::Origin;
 use bonfire_domain::placement::smallest_gpu;
-use bonfire_domain::spec::{ColumnKind, Problem, Spec};
+use bonfire_domain::spec::{ColumnKind, Problem, Separate, Spec};
 use bonfire_domain::validate::Rows;
 use bonfire_domain::view::FleetDocument;
 use bonfire_proto::client::Fleet;
@@ -22,7 +22,7 @@ use crate::dataset::import::Import;
 use crate::dataset::name::{dataset_name, derived_name};
 use crate::dataset::usable_name;
 use crate::dataset::{feature, not_from_files};
-use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
+use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, TEST, VALID};
 use crate::sweep::{findings, old_rows, origin, program};
 use crate::{Client, Error, ErrorKind, documents};
 
@@ -111,30 +111,38 @@ pub async fn prepare(
         }
     };
 
-    let valid = prepare_valid(client, file, (&name, &manifest)).await?;
-    let (valid, mut valid_manifest) = valid.unzip();
+    let mut separate = Separate::default();
+    let mut valid = None;
     if let Some(data) = &mut spec.data {
-        data.valid.clone_from(&valid);
+        for (key, text) in data.separate_mut().each() {
+            if let Some((version, rows)) =
+                prepare_separate(client, file, key, (&name, &manifest)).await?
+            {
+                *text = version;
+                separate.set(key, rows);
+            }
+        }
+        valid.clone_from(&data.valid);
         if !data.join.is_empty() {
             (name, manifest) = feature::join(client, &name, &manifest, data).await?;
-            let joined = data.valid.as_deref().and_then(parse_version);
-            if let Some(version) = joined {
-                valid_manifest = Some(documents::manifest(&client.fleet, version).await?);
+            for (key, text) in data.separate().each() {
+                if let Some(version) = parse_version(text) {
+                    separate.set(key, documents::manifest(&client.fleet, version).await?);
+                }
             }
         }
         data.dataset = format!("{name}@{}", manifest.version.short());
     }
 
-    let data = KnownData::of(&manifest, valid_manifest.as_ref());
+    let data = KnownData::of(&manifest, separate.as_ref());
     let workers = workers(client, &spec, own_class).await?;
     let mut admitted = admit_file(file, &spec, Some(data), &workers)?;
-    let valid_manifest = valid_manifest.as_ref();
-    let copies =
-        findings::keep_copies_together(client, &mut admitted.spec, &manifest, valid_manifest).await;
+    let mut findings =
+        findings::keep_copies_together(client, &mut admitted.spec, &manifest, separate.as_ref())
+            .await?;
 
     // If the rows are damaged, the trials say so, with the remedy.
     let found = findings::of_dataset(client, &spec, &manifest).await;
-    let mut findings: Vec<String> = copies.into_iter().collect();
     findings.extend(found.unwrap_or_else(|failure| {
         vec![format!(
             "the columns were not checked against the label: {}",
@@ -257,8 +265,8 @@ pub async fn check_names(client: &Client, file: &SpecFile) -> Result<(), Error> 
     if let SpecRows::Files(_) = &file.source {
         names.push((DATASET, dataset.clone()));
     }
-    if let SpecRows::Files(source) = &file.valid {
-        names.push((VALID, valid_name(source, &dataset)));
+    for key in [VALID, TEST] {
+        names.extend(separate_name(file, key, &dataset).map(|name| (key, name)));
     }
     for (key, name) in names {
         let name = usable_name(client, name).await?;
@@ -272,24 +280,38 @@ pub async fn check_names(client: &Client, file: &SpecFile) -> Result<(), Error> 
     Ok(())
 }
 
-/// Name of the dataset with the validation rows of a file. It differs from that of the training
-/// dataset, whose newest version is used by default.
-pub(super) fn valid_name(source: &Path, dataset: &str) -> String {
-    let name = dataset_name(source).filter(|name| name != dataset);
-    name.unwrap_or_else(|| derived_name(dataset, "-valid"))
+/// The name of the dataset for the files of [`VALID`] or [`TEST`]. It differs from those of the
+/// spec's other rows, since the newest version of a dataset is used by default.
+pub(super) fn separate_name(file: &SpecFile, key: &str, dataset: &str) -> Option<String> {
+    let SpecRows::Files(source) = file.rows(key) else {
+        return None;
+    };
+    let valid = (key == TEST)
+        .then(|| separate_name(file, VALID, dataset))
+        .flatten();
+    let is_free =
+        |name: &String| name != dataset && Some(name) != valid.as_ref() && !file.spec.awaits_rows();
+    let suffix = key.replace("data.", "-");
+    Some(
+        dataset_name(source)
+            .filter(is_free)
+            .unwrap_or_else(|| derived_name(dataset, &suffix)),
+    )
 }
 
-/// Uploads the rows of `data.valid`. Returns the name and the full digest of their version, and its
-/// manifest.
+/// Uploads the rows of [`VALID`] or [`TEST`]. Returns the name and the full digest of their
+/// version, and its manifest.
 ///
 /// - `dataset`: name and manifest of the training rows.
-async fn prepare_valid(
+async fn prepare_separate(
     client: &Client,
     file: &SpecFile,
+    key: &str,
     dataset: (&str, &DatasetManifest),
 ) -> Result<Option<(String, DatasetManifest)>, Error> {
     let check = |m: &DatasetManifest| {
-        file.check_valid_columns(
+        file.check_separate_columns(
+            key,
             &dataset.1.columns[..],
             dataset.1.rows,
             &m.columns,
@@ -297,16 +319,12 @@ async fn prepare_valid(
         )
     };
 
-    let (name, valid) = match &file.valid {
+    let (name, rows) = match file.rows(key) {
         SpecRows::None => return Ok(None),
         SpecRows::Files(source) => {
-            let mut options = file.check_valid_data(&dataset.1.columns, dataset.1.rows)?;
+            let mut options = file.separate_options(key, &dataset.1.columns, dataset.1.rows)?;
             options.read_as_in(dataset.1);
-            let name = if file.spec.awaits_rows() {
-                derived_name(dataset.0, "-valid")
-            } else {
-                valid_name(source, dataset.0)
-            };
+            let name = separate_name(file, key, dataset.0).unwrap_or_default();
             let name = usable_name(client, name).await?;
             let import = Import {
                 source,
@@ -318,13 +336,13 @@ async fn prepare_valid(
         }
         SpecRows::Registered { name, version } => {
             let manifest =
-                dataset_manifest(&client.fleet, file, VALID, name, version.as_deref()).await?;
+                dataset_manifest(&client.fleet, file, key, name, version.as_deref()).await?;
             check(&manifest)?;
             (name.clone(), manifest)
         }
     };
 
-    Ok(Some((format!("{name}@{}", valid.version.hex()), valid)))
+    Ok(Some((format!("{name}@{}", rows.version.hex()), rows)))
 }
 
 /// Creates the sweep and returns its name.
@@ -362,7 +380,7 @@ pub async fn dataset_manifest(
             return Err(Error::not_found(text));
         }
         match key {
-            DATASET | VALID => documents::version_manifest(fleet, name, version).await,
+            DATASET | VALID | TEST => documents::version_manifest(fleet, name, version).await,
             _ => documents::any_manifest(fleet, name, version).await,
         }
     };
@@ -381,8 +399,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn validation_rows_have_their_own_dataset() {
-        assert_eq!(valid_name(Path::new("b/new.csv"), "old"), "new");
-        assert_eq!(valid_name(Path::new("b/old.csv"), "old"), "old-valid");
+    fn validation_and_test_rows_have_their_own_datasets() {
+        let names = |valid: &str, test: &str| {
+            let text = format!(
+                "{{ kind: sweep, version: 1, name: a, task: regression, model: {{ kind: linear }}, \
+                 data: {{ dataset: old.csv, label: y, valid: {valid}, test: {test} }} }}"
+            );
+            let file = SpecFile::of_text(Path::new("a.yaml"), text.into(), &[]).ok()?;
+            Some(
+                [
+                    separate_name(&file, VALID, "old")?,
+                    separate_name(&file, TEST, "old")?,
+                ]
+                .join(" "),
+            )
+        };
+        assert_eq!(
+            names("b/new.csv", "c/new.csv").as_deref(),
+            Some("new old-test")
+        );
+        assert_eq!(
+            names("b/old.csv", "c/new.csv").as_deref(),
+            Some("old-valid new")
+        );
     }
 }

@@ -224,10 +224,11 @@ pub(super) fn features(preparation: &Preparation) -> impl Fn(&str) -> bool {
 /// the other.
 pub(super) fn same_columns(
     dataset: &DatasetManifest,
-    valid: &DatasetManifest,
+    rows: &super::SeparateRows<'_>,
     columns: &[usize],
 ) -> Result<Vec<usize>, DataError> {
-    let indices: HashMap<&str, usize> = valid
+    let separate = rows.job.dataset;
+    let indices: HashMap<&str, usize> = separate
         .columns
         .iter()
         .enumerate()
@@ -237,14 +238,15 @@ pub(super) fn same_columns(
         let column = &dataset.columns[*column];
         let index = indices.get(column.name.as_str()).copied();
         let is_same_kind = |index: &usize| {
-            let other = &valid.columns[*index];
+            let other = &separate.columns[*index];
             (other.kind, other.width) == (column.kind, column.width)
                 || (has_truth_values(column) && has_truth_values(other))
         };
         index.filter(is_same_kind).ok_or_else(|| {
             let name = &column.name;
             DataError::request(format!(
-                "valid: column {name} of the validation dataset is missing or of another kind than in the dataset"
+                "{}: column {name} is missing or of another kind than in the dataset",
+                rows.key
             ))
         })
     };

@@ -13,6 +13,7 @@ use bonfire_spec::dataset::{
     DatasetFile, DatasetManifest, Encoding, Preparation, PreparedManifest,
 };
 use bonfire_spec::id::Digest;
+use bonfire_spec::spec::Separate;
 
 use super::features::{append, feature_piece_keys, piece_rows};
 use super::images::ImagePreparation;
@@ -59,13 +60,13 @@ impl<'a> Division<'a> {
     /// divide.
     pub fn of(
         dataset: &'a DatasetManifest,
-        valid: Option<&'a DatasetManifest>,
+        separate: Separate<&'a DatasetManifest>,
         preparation: &'a Preparation,
     ) -> Option<Division<'a>> {
         let images = match preparation.fixed_encoding()? {
             _ if preparation.computes_features() => None,
             Encoding::EncodedImage { .. } if preparation.sources_of_features().is_empty() => {
-                Some(ImagePreparation::of(dataset, valid, preparation)?)
+                Some(ImagePreparation::of(dataset, separate, preparation)?)
             }
             _ => return None,
         };

@@ -9,7 +9,7 @@ use bonfire_spec::dataset::{
 };
 use bonfire_spec::network::Decoder;
 use bonfire_spec::spec::language_model::context_column;
-use bonfire_spec::spec::{Missing, TextColumn};
+use bonfire_spec::spec::{Missing, Separate, TextColumn};
 use rayon::prelude::*;
 
 use super::columns::text_column;
@@ -27,7 +27,7 @@ use crate::language::{Example, TextFiles, TextFormat};
 pub(super) fn prepare(
     job: &PrepareRequest<'_>,
     decoder: &Decoder,
-    valid: Option<&DatasetManifest>,
+    separate: Separate<&DatasetManifest>,
     out: &mut OutputDir,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<PreparedManifest, DataError> {
@@ -47,7 +47,7 @@ pub(super) fn prepare(
         .and_then(|files| TextFormat::new(&files))
         .map_err(DataError::request)?;
     let reader = ExampleReader::new(&format, text, decoder, preparation.missing == Missing::Drop);
-    let valid_job = valid.map(|dataset| PrepareRequest { dataset, ..*job });
+    let others = job.separate(separate);
 
     // The first pass finds the width, and which rows are equal.
     let mut longest = 2;
@@ -69,19 +69,26 @@ pub(super) fn prepare(
         rows.push(*numbers.entry(Digest::of(&tokens)).or_insert(next));
         Ok(())
     })?;
-    if let Some(job) = &valid_job {
-        let scanned = scan(job, text, &reader, 0, progress, |examples, is_plain| {
-            measure(examples, is_plain);
-            Ok(())
-        });
-        scanned.map_err(DataError::in_valid)?;
+    for rows in &others {
+        let scanned = scan(
+            &rows.job,
+            text,
+            &reader,
+            0,
+            progress,
+            |examples, is_plain| {
+                measure(examples, is_plain);
+                Ok(())
+            },
+        );
+        scanned.map_err(rows.named())?;
     }
 
     let mut splitter = Splitter::of_rows(
         &preparation.split,
         None,
         &[numbers.len() as u64],
-        valid.is_none(),
+        separate.valid.is_none(),
     );
     let parts: Vec<RowPart> = (0..numbers.len())
         .map(|_| splitter.next(0, None, 0))
@@ -105,9 +112,9 @@ pub(super) fn prepare(
     scan(job, text, &reader, 1, progress, |examples, _| {
         write(of_rows.next().unwrap_or(RowPart::Unused), examples)
     })?;
-    if let Some(job) = &valid_job {
-        scan(job, text, &reader, 1, progress, |examples, _| {
-            write(RowPart::Valid, examples)
+    for rows in &others {
+        scan(&rows.job, text, &reader, 1, progress, |examples, _| {
+            write(rows.part, examples)
         })?;
     }
 
@@ -126,7 +133,7 @@ pub(super) fn prepare(
         has_weights: false,
         train: train?,
         valid: valid?,
-        test: (preparation.split.test > 0.0).then_some(test?),
+        test: preparation.has_test_rows().then_some(test?),
         encodings: vec![Encoding::Tokens {
             column: text.column.clone(),
             context,

@@ -4,7 +4,7 @@
 use std::hash::{BuildHasher, Hash, Hasher};
 
 use bonfire_spec::dataset::{DatasetManifest, Preparation};
-use bonfire_spec::spec::{SplitBy, Task};
+use bonfire_spec::spec::{Separate, Task};
 
 use super::PrepareRequest;
 use super::columns::{InputColumns, same_columns, text_column};
@@ -22,6 +22,8 @@ pub struct Fingerprints {
     pub test: Vec<u64>,
     /// For each row of the main dataset, in its order. `None` for a row that is not usable.
     pub by_row: Vec<Option<u64>>,
+    /// For each row of the main dataset, its part.
+    pub parts: Vec<RowPart>,
 }
 
 /// Divides the rows as [`super::prepare`] does, and hashes the image or the text of each, or else
@@ -32,7 +34,7 @@ pub struct Fingerprints {
 /// See [`super::prepare`].
 pub fn fingerprints(
     dataset: &DatasetManifest,
-    valid: Option<&DatasetManifest>,
+    separate: Separate<&DatasetManifest>,
     preparation: &Preparation,
     blob: BlobPath<'_>,
 ) -> Result<Fingerprints, DataError> {
@@ -54,7 +56,8 @@ pub fn fingerprints(
         };
         return Ok(Fingerprints {
             training: lines(dataset)?,
-            validation: valid.map(lines).transpose()?.unwrap_or_default(),
+            validation: separate.valid.map(lines).transpose()?.unwrap_or_default(),
+            test: separate.test.map(lines).transpose()?.unwrap_or_default(),
             ..Fingerprints::default()
         });
     }
@@ -68,12 +71,15 @@ pub fn fingerprints(
             for row in 0..rows {
                 if !selection.is_used(job, values, first, row)? {
                     found.by_row.push(None);
+                    found.parts.push(RowPart::Unused);
                     continue;
                 }
                 let class = label.class(&values[selection.label], row).unwrap_or(0);
                 let hash = of_row(hashed.iter().map(|column| &values[*column]), row);
                 found.by_row.push(Some(hash));
-                match splitter.next(class, selection.split.map(|at| &values[at]), row) {
+                let part = splitter.next(class, selection.split.map(|at| &values[at]), row);
+                found.parts.push(part);
+                match part {
                     RowPart::Train => found.training.push(hash),
                     RowPart::Valid => found.validation.push(hash),
                     RowPart::Test => found.test.push(hash),
@@ -85,23 +91,15 @@ pub fn fingerprints(
     };
     add(&job, &selection, splitter)?;
 
-    if let Some(valid) = valid {
-        let job = PrepareRequest {
-            dataset: valid,
-            ..job
-        };
-        let label = same_columns(dataset, valid, &[label_column])?[0];
-        let features = same_columns(dataset, valid, &input.columns())?;
-        let is_text = matches!(input, InputColumns::Text { .. });
-        let selection = Selection::new(&job, label, &features, None, is_text)?;
-        let part = match preparation.split.by {
-            SplitBy::None => RowPart::Train,
-            _ => RowPart::Valid,
-        };
-        add(&job, &selection, Splitter::All(part))?;
+    for rows in job.separate(separate) {
+        let label = same_columns(dataset, &rows, &[label_column])?[0];
+        let features = same_columns(dataset, &rows, &input.columns())?;
+        let selection = Selection::new(&rows.job, label, &features, None, selection.is_text)?;
+        add(&rows.job, &selection, Splitter::All(rows.part))?;
     }
 
     found.by_row.truncate(dataset.rows as usize);
+    found.parts.truncate(dataset.rows as usize);
     Ok(found)
 }
 

@@ -18,6 +18,7 @@ use bonfire_spec::dataset::{
     BLOCK_ROWS, Column, DatasetFile, DatasetManifest, Encoding, InputShape, Preparation,
     PreparedManifest, PreparedPart,
 };
+use bonfire_spec::spec::Separate;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use rayon::prelude::*;
@@ -48,7 +49,7 @@ type Written = (Vec<(usize, DatasetFile)>, ChecksumBlobs);
 
 pub(super) struct ImagePreparation<'a> {
     dataset: &'a DatasetManifest,
-    valid: Option<&'a DatasetManifest>,
+    separate: Separate<&'a DatasetManifest>,
     preparation: &'a Preparation,
     encoding: Encoding,
     input: InputShape,
@@ -69,18 +70,18 @@ impl<'a> ImagePreparation<'a> {
     /// `None` if a dataset lacks the images. Preparing it in one go says what is wrong.
     pub fn of(
         dataset: &'a DatasetManifest,
-        valid: Option<&'a DatasetManifest>,
+        separate: Separate<&'a DatasetManifest>,
         preparation: &'a Preparation,
     ) -> Option<ImagePreparation<'a>> {
         let encoding = preparation.fixed_encoding()?;
         let input = encoding.input()?;
         let is_image = |c: &Column| c.name == encoding.column() && c.has_encoded_images();
-        let mut datasets = valid.into_iter().chain([dataset]);
+        let mut datasets = separate.each().map(|(_, one)| one).chain([dataset]);
         let has_images = datasets.all(|one| one.columns.iter().any(is_image));
         has_images.then(|| ImagePreparation {
             image_bytes: Encoder::new(std::slice::from_ref(&encoding), &input).bytes,
             dataset,
-            valid,
+            separate,
             preparation,
             encoding,
             input,
@@ -89,8 +90,12 @@ impl<'a> ImagePreparation<'a> {
 
     /// The parts of decoding, first those of the main dataset.
     pub fn shares(&self) -> Vec<Share<'a>> {
-        let datasets = [self.dataset].into_iter().chain(self.valid);
-        datasets.flat_map(shares_of).collect()
+        let separate = self.separate.each().map(|(_, one)| one);
+        [self.dataset]
+            .into_iter()
+            .chain(separate)
+            .flat_map(shares_of)
+            .collect()
     }
 
     pub fn share(&self, number: usize) -> Result<Share<'a>, DataError> {
@@ -189,21 +194,26 @@ impl<'a> ImagePreparation<'a> {
         progress: &mut dyn FnMut(Progress) -> bool,
     ) -> Result<String, DataError> {
         let copies = ImagePreparation::other_columns(decoded)?;
-        let copies = copies.split_at_checked(shares_of(self.dataset).count());
-        let (of_dataset, of_valid) = copies.ok_or_else(invalid)?;
-        let with_files = |dataset: &DatasetManifest, files: &[DatasetFile]| DatasetManifest {
-            files: files.to_vec(),
-            ..dataset.clone()
+        let mut copies = &copies[..];
+        let mut without_images = |dataset: &DatasetManifest| {
+            let files = copies
+                .split_off(..shares_of(dataset).count())
+                .ok_or_else(invalid)?;
+            Ok::<_, DataError>(DatasetManifest {
+                files: files.to_vec(),
+                ..dataset.clone()
+            })
         };
-        let valid = self.valid.map(|valid| with_files(valid, of_valid));
+        let dataset = without_images(self.dataset)?;
+        let separate = self.separate.try_map(without_images)?;
         let job = PrepareRequest {
-            dataset: &with_files(self.dataset, of_dataset),
+            dataset: &dataset,
             preparation: self.preparation,
             blob,
             features: &[],
             first_image: Some(0),
         };
-        let numbered = rows::prepare(&job, valid.as_ref(), out, progress)?;
+        let numbered = rows::prepare(&job, separate.as_ref(), out, progress)?;
         serde_json::to_string(&numbered).map_err(|_| invalid())
     }
 

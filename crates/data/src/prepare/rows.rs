@@ -4,7 +4,7 @@ use bonfire_spec::dataset::{
     DatasetManifest, Encoding, InputShape, ModelLayout, OutputShape, PreparedManifest,
 };
 use bonfire_spec::meaning::{Accepted, beginning};
-use bonfire_spec::spec::{Missing, SplitBy, Task};
+use bonfire_spec::spec::{Missing, Separate, SplitBy, Task};
 
 use super::columns::{self, InputColumns};
 use super::encode::Encoder;
@@ -24,11 +24,9 @@ use crate::stats::Moments;
 
 /// Prepares the rows in three passes: counts them, computes statistics of the training rows, and
 /// writes them.
-///
-/// - `valid`: the validation dataset, if validation rows are not taken from the main dataset.
 pub(super) fn prepare(
     job: &PrepareRequest<'_>,
-    valid: Option<&DatasetManifest>,
+    separate: Separate<&DatasetManifest>,
     out: &mut OutputDir,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<PreparedManifest, DataError> {
@@ -49,41 +47,34 @@ pub(super) fn prepare(
     };
     statistics.add(job, &selection, &label, splitter.clone(), progress)?;
     let is_split = split.by != SplitBy::None;
-    let valid_part = if is_split {
-        RowPart::Valid
-    } else {
-        RowPart::Train
-    };
-    let valid = match valid {
-        None => None,
-        Some(valid) => {
-            let valid_job = PrepareRequest {
-                dataset: valid,
-                features: &job.features[job.features.len() / 2..],
-                first_image: job.first_image.map(|_| dataset.rows),
-                ..*job
-            };
-            let label_column = columns::same_columns(dataset, valid, &[label_column])?[0];
-            let features = columns::same_columns(dataset, valid, &features)?;
-            let selection = Selection::new(&valid_job, label_column, &features, None, is_text)
-                .map_err(DataError::in_valid)?;
-            let all = Splitter::All(valid_part);
-            let added = statistics.add(&valid_job, &selection, &label, all, progress);
-            added.map_err(DataError::in_valid)?;
-            Some((valid_job, selection))
-        }
-    };
+    let mut others = Vec::new();
+    for rows in job.separate(separate) {
+        let label_column = columns::same_columns(dataset, &rows, &[label_column])?[0];
+        let features = columns::same_columns(dataset, &rows, &features)?;
+        let selection = Selection::new(&rows.job, label_column, &features, None, is_text)
+            .map_err(rows.named())?;
+        let added = statistics.add(
+            &rows.job,
+            &selection,
+            &label,
+            Splitter::All(rows.part),
+            progress,
+        );
+        added.map_err(rows.named())?;
+        others.push((rows, selection));
+    }
+
     for (name, rows) in ["train", "valid", "test"].into_iter().zip(statistics.rows) {
         let is_needed = match name {
             "valid" => is_split,
-            "test" => split.test > 0.0,
+            "test" => preparation.has_test_rows(),
             _ => true,
         };
         if rows == 0 && is_needed {
             let all: u64 = label.rows().iter().sum();
             return Err(DataError::request(match name {
-                "valid" if valid.is_some() => {
-                    "data.valid: no usable rows, since each has a missing value".to_owned()
+                _ if separate.get(&format!("data.{name}")).is_some() => {
+                    format!("data.{name}: no usable rows, since each has a missing value")
                 }
                 "valid" if split.folds > 0 => format!(
                     "split: a fold gets none of the {all} usable rows: use fewer folds, or add rows"
@@ -157,12 +148,18 @@ pub(super) fn prepare(
     let mean_weight = has_weights.then(|| statistics.weights / statistics.rows[0] as f64);
     let mut writer = Writer::new(encoder, &label, class_numbers, &output, mean_weight)?;
     writer.write(job, &selection, splitter, out, progress)?;
-    if let Some((job, selection)) = &valid {
+    for (rows, selection) in &others {
         writer.start_new_rows();
-        let all = Splitter::All(valid_part);
-        let written = writer.write(job, selection, all, out, progress);
-        written.map_err(DataError::in_valid)?;
+        let written = writer.write(
+            &rows.job,
+            selection,
+            Splitter::All(rows.part),
+            out,
+            progress,
+        );
+        written.map_err(rows.named())?;
     }
+
     let row_bytes = writer.row_bytes();
     let mut checksums = ChecksumBlobs::new();
     let [train, valid, test] = writer.finish(out, &mut checksums)?;
@@ -175,7 +172,7 @@ pub(super) fn prepare(
         has_weights,
         train,
         valid,
-        test: (split.test > 0.0).then_some(test),
+        test: preparation.has_test_rows().then_some(test),
         encodings,
         checksums,
     })

@@ -9,7 +9,7 @@ use crate::block::Values;
 use crate::permute::{Permutation, key};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RowPart {
+pub enum RowPart {
     Train = 0,
     Valid = 1,
     Test = 2,

@@ -53,6 +53,7 @@ impl TestDataset {
         Preparation {
             version: self.dataset.version,
             valid: None,
+            test: None,
             task,
             label: (!label.is_empty()).then(|| label.to_owned()),
             split: Split {
@@ -95,7 +96,7 @@ impl TestDataset {
     ) -> Result<(PreparedManifest, Prepared), DataError> {
         let manifest = prepare(
             &self.dataset,
-            None,
+            Separate::default(),
             preparation,
             &self.blob(),
             self.directory.path(),

@@ -5,7 +5,7 @@
 //! No window crosses a boundary.
 
 use bonfire_spec::dataset::{DatasetManifest, Encoding, InputShape, OutputShape, PreparedManifest};
-use bonfire_spec::spec::Missing;
+use bonfire_spec::spec::{Missing, Separate, TEST};
 
 use super::columns::{same_columns, text_column};
 use super::part::{ChecksumBlobs, PartWriter};
@@ -18,7 +18,7 @@ use crate::import::Progress;
 
 pub(super) fn prepare(
     job: &PrepareRequest<'_>,
-    valid: Option<&DatasetManifest>,
+    separate: Separate<&DatasetManifest>,
     out: &mut OutputDir,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<PreparedManifest, DataError> {
@@ -36,19 +36,18 @@ pub(super) fn prepare(
         .ok_or_else(|| DataError::request("text.context: too large"))?;
     let bytes = count(job, column, progress)?;
     let mut shares = preparation.split.byte_shares(bytes);
-    let valid = match valid {
-        None => None,
-        Some(valid) => {
-            let valid_job = PrepareRequest {
-                dataset: valid,
-                ..*job
-            };
-            let column = same_columns(dataset, valid, &[column])?[0];
-            shares.valid = count(&valid_job, column, progress)?;
-            Some((valid_job, column))
-        }
-    };
-    let has_test = preparation.split.test > 0.0;
+    let mut others = Vec::new();
+    for rows in job.separate(separate) {
+        let column = same_columns(dataset, &rows, &[column])?[0];
+        let share = if rows.key == TEST {
+            &mut shares.test
+        } else {
+            &mut shares.valid
+        };
+        *share = count(&rows.job, column, progress)?;
+        others.push((rows, column));
+    }
+    let has_test = preparation.has_test_rows();
     for (name, bytes) in [
         ("train", shares.train),
         ("valid", shares.valid),
@@ -67,15 +66,22 @@ pub(super) fn prepare(
         [shares.train, shares.valid, shares.test].map(|bytes| Windows::new(row_bytes, bytes));
     scan(job, column, 1, progress, |text| {
         let mut rest = train.add(out, text)?;
-        if valid.is_none() {
+        if separate.valid.is_none() {
             rest = valid_windows.add(out, rest)?;
         }
-        test.add(out, rest)?;
+        if separate.test.is_none() {
+            test.add(out, rest)?;
+        }
         Ok(())
     })?;
-    if let Some((job, column)) = &valid {
-        scan(job, *column, 1, progress, |text| {
-            valid_windows.add(out, text)?;
+    for (rows, column) in &others {
+        let windows = if rows.key == TEST {
+            &mut test
+        } else {
+            &mut valid_windows
+        };
+        scan(&rows.job, *column, 1, progress, |text| {
+            windows.add(out, text)?;
             Ok(())
         })?;
     }

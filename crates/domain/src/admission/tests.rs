@@ -61,7 +61,12 @@ fn assert_parts(found: &[String], parts: &[&str]) {
 fn check_with(workers: &Workers, stage: &Stage, settings: &[&str], expected: Expected<'_>) {
     let spec = spec(settings);
     let training = training();
-    let found = admit(&spec, stage, Some(KnownData::of(&training, None)), workers);
+    let found = admit(
+        &spec,
+        stage,
+        Some(KnownData::of(&training, Separate::default())),
+        workers,
+    );
     match (found, expected) {
         (Ok(admitted), Ok(parts)) => {
             assert_parts(&admitted.notices.warnings, parts);
@@ -86,7 +91,13 @@ fn check_change(stored: &[&str], change: &str, expected: Expected<'_>) {
 fn a_written_spec_is_completed_and_gets_notes() {
     let training = training();
     let valid = manifest(json!([["no", 100]]));
-    let data = Some(KnownData::of(&training, Some(&valid)));
+    let data = Some(KnownData::of(
+        &training,
+        Separate {
+            valid: Some(&valid),
+            test: None,
+        },
+    ));
     let written = spec(&["data.valid=v", "train.precision=f16"]);
     let admitted = admit(&written, &Stage::Written, data, &Workers::default()).unwrap();
     assert_eq!(admitted.spec.positive(), Some("yes"));
@@ -113,7 +124,13 @@ fn all_problems_are_listed() {
 
     let training = training();
     let valid = manifest(json!([["no", 60], ["never", 40]]));
-    let data = Some(KnownData::of(&training, Some(&valid)));
+    let data = Some(KnownData::of(
+        &training,
+        Separate {
+            valid: Some(&valid),
+            test: None,
+        },
+    ));
     let problems = admit(&spec(&["data.valid=v"]), &Stage::Completed, data, &small);
     assert_eq!(problems.unwrap_err()[0].path, "data.valid");
 }
@@ -198,7 +215,7 @@ fn columns_of_feature_views_are_not_missing_before_the_join() {
     for (awaits_join, is_admitted) in [(true, true), (false, false)] {
         let data = KnownData {
             training: Table::Files(&training.columns, Rows::First(100)),
-            valid: None,
+            separate: Separate::default(),
             awaits_join,
         };
         let found = admit(&spec, &Stage::Written, Some(data), &Workers::default());

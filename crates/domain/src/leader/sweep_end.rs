@@ -89,12 +89,12 @@ pub(super) fn time_limit_end(sweep: &Sweep) -> Option<WallMs> {
     Some(if is_idle { WallMs(0) } else { end })
 }
 
-/// When the `search.limit.time` of a running sweep expires. The limit does not apply to the repeats
-/// of `search.confirm`, or to trials for which a user has reopened the sweep.
+/// When the `search.limit.time` of a running sweep expires. The limit does not apply to repeats
+/// with other seeds, or to trials for which a user has reopened the sweep.
 fn time_limit_expiry(sweep: &Sweep) -> Option<WallMs> {
     let limit = sweep.spec.search.as_ref()?.limit.time?;
     let is_reopened = sweep.exhausted == Some(Reason::Reopened);
-    if sweep.state != SweepState::Running || is_reopened || sweep.is_confirming() {
+    if sweep.state != SweepState::Running || is_reopened || sweep.is_repeating() {
         return None;
     }
     match limit.0.saturating_sub(sweep.ran_ms) {
@@ -105,7 +105,7 @@ fn time_limit_expiry(sweep: &Sweep) -> Option<WallMs> {
 
 impl Leader {
     /// If a sweep is over and no pending proposal may change that, proposes the end of the sweep.
-    /// The repeats of `search.confirm`, if any, are proposed first.
+    /// Repeats with other seeds, if any, are proposed first.
     pub(super) fn finish_if_over(
         &mut self,
         time: Time,

@@ -421,6 +421,8 @@ pub enum StepAction {
     Release,
     /// Runs these completed tasks of an array again, from their start.
     Redo { tasks: Vec<u32> },
+    /// Records that the sweep is now this variant, from 0, of the spec with this name.
+    LineUp { name: String, place: u32 },
 }
 
 /// The fields of [`Command::SubmitSweep`] for a step of a pipeline.

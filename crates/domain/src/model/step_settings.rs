@@ -85,6 +85,7 @@ const DECIDING: &[Setting] = &[
     setting!("search.parameters", search: space),
     setting!("search.start", search: start),
     setting!("search.confirm", search: confirm),
+    setting!("train.seeds", train.seeds),
 ];
 
 fn digest(value: &impl Serialize) -> String {

@@ -22,6 +22,9 @@ pub struct BestDocument {
     /// Metrics on the test rows at the best evaluation, after the sweep has ended.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub test: BTreeMap<String, f64>,
+    /// The same for the repeats of `train.seeds`, by their names.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub test_of_repeats: BTreeMap<String, BTreeMap<String, f64>>,
     /// Settings with which the trial has not trained, although it was given them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub caveats: Vec<String>,
@@ -66,11 +69,13 @@ pub fn best(sweep: &Sweep) -> Option<BestDocument> {
     let (value, number) = sweep.best_trial()?;
     let trial = sweep.trial(number)?;
     let standing = sweep.standing(&trial);
-    let test = if sweep.state.is_terminal() {
-        finite(sweep.test_metrics(number))
-    } else {
-        BTreeMap::new()
-    };
+    let mut tested = BTreeMap::new();
+    if sweep.state.is_terminal() {
+        let repeats = sweep.seeds_of_winner().into_iter().map(|(_, own)| own);
+        let of_trial = |own| (sweep.label_of(own), finite(sweep.test_metrics(own)));
+        tested.extend(repeats.chain([number]).map(of_trial));
+        tested.retain(|_, metrics: &mut BTreeMap<_, _>| !metrics.is_empty());
+    }
 
     let label = sweep.label_of(number);
     Some(BestDocument {
@@ -78,7 +83,8 @@ pub fn best(sweep: &Sweep) -> Option<BestDocument> {
         parameters: parameters_json(&trial.parameters),
         checkpoint: standing.checkpoint.map(|step| format!("{label}@{step}")),
         confirmed: MeanDocument::of(&standing),
-        test,
+        test: tested.remove(&label).unwrap_or_default(),
+        test_of_repeats: tested,
         caveats: sweep.caveats(number).map(|one| one.text.clone()).collect(),
         no_weights: None,
         trial: label,

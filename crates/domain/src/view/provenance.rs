@@ -18,7 +18,7 @@ use crate::spec::{Program, Spec, TrialValue};
 const LISTED_COMMAND_MAX: usize = 500;
 /// The keys of a spec that [`Provenance::settings`] leaves out. They have no effect on a result, or
 /// another field shows them.
-const KEYS_NOT_IN_SETTINGS: &str = "kind version name description tracking notify search command env train.seed data.dataset data.valid data.files after inputs model.source";
+const KEYS_NOT_IN_SETTINGS: &str = "kind version name description tracking notify search command env train.seed data.dataset data.valid data.test data.files after inputs model.source";
 
 /// Texts by their names.
 pub type Facts = BTreeMap<String, String>;
@@ -257,7 +257,7 @@ fn start_of(spec: &Spec) -> Option<String> {
 }
 
 /// See [`Provenance::data`].
-fn datasets(sweep: &Sweep, spec: &Spec) -> Facts {
+pub(super) fn datasets(sweep: &Sweep, spec: &Spec) -> Facts {
     let mut data: Facts = spec
         .file_sources()
         .map(|source| (source.key(), source.text.to_owned()))
@@ -271,15 +271,17 @@ fn datasets(sweep: &Sweep, spec: &Spec) -> Facts {
 
     if let Some(rows) = &spec.data {
         data.insert("data.dataset".to_owned(), rows.dataset.clone());
-        if let Some(valid) = &rows.valid {
-            data.insert("data.valid".to_owned(), valid.clone());
-        }
+        data.extend(
+            rows.separate()
+                .each()
+                .map(|(key, text)| (key.to_owned(), text.to_owned())),
+        );
     }
     data
 }
 
 /// The `env` of a program, with digests instead of the values that come from the shell.
-fn variables(program: &Program) -> Facts {
+pub(super) fn variables(program: &Program) -> Facts {
     let mut variables = program.env.clone();
     for (name, value) in &mut variables {
         // The user has kept the values of these variables out of the spec.

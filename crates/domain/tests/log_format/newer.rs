@@ -306,6 +306,13 @@ pub fn examples() -> Vec<(&'static str, Command)> {
             "redo-tasks",
             control_step(StepAction::Redo { tasks: vec![2] }),
         ),
+        (
+            "line-up",
+            control_step(StepAction::LineUp {
+                name: "letters".to_owned(),
+                place: 2,
+            }),
+        ),
         ("listed-files", report(listed_files(id))),
         ("report-counted", report(counted(id))),
         (

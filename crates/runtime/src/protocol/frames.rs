@@ -18,7 +18,7 @@ use bonfire_domain::model::metric::Point;
 use bonfire_domain::model::pace::Pace;
 use bonfire_domain::model::time_use::TimeUse;
 use bonfire_domain::session::checkpoint_uploads::SavedCheckpoint;
-use bonfire_domain::spec::DeviceSpec;
+use bonfire_domain::spec::{DeviceSpec, Separate};
 use bonfire_domain::{AttemptId, Digest};
 use bonfire_launch::container::runtime::Engine;
 use bonfire_launch::ports::PortRange;
@@ -274,8 +274,8 @@ pub struct PrepareOrder {
     pub preparation: String,
     /// The dataset's manifest as JSON.
     pub dataset: String,
-    /// Manifest of the version with separate validation rows, if there is one.
-    pub valid: Option<String>,
+    /// The manifests of the versions with separate rows.
+    pub separate: Separate<String>,
     /// The manifests of the features that the rows need, as JSON. If features are computed, those
     /// of the pieces that are stored.
     pub features: Vec<String>,

@@ -2,7 +2,7 @@
 //! any training.
 
 use bonfire_client::Error;
-use bonfire_client::sweep::spec_file::{DATASET, SpecRows, VALID};
+use bonfire_client::sweep::spec_file::{DATASET, SpecRows, TEST, VALID};
 use bonfire_data::{Example, ExampleReader, Peek, TextFiles, TextFormat, TextRows};
 use bonfire_domain::dataset::HAS_TARGET;
 use bonfire_domain::spec::Missing;
@@ -45,7 +45,11 @@ impl WithNetwork {
         let reader = ExampleReader::new(&format, text, decoder, data.missing == Missing::Drop);
 
         let mut summary = ExampleSummary::default();
-        for (key, source) in [(DATASET, &file.source), (VALID, &file.valid)] {
+        for (key, source) in [
+            (DATASET, &file.source),
+            (VALID, &file.valid),
+            (TEST, &file.test),
+        ] {
             let SpecRows::Files(path) = source else {
                 continue;
             };

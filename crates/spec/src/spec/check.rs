@@ -7,6 +7,7 @@ use super::fields::SWEEP;
 use super::problem::{Problem, Sink};
 use super::suggest;
 use super::tree::{self, Content, Node};
+use super::written::{EXTENDS, VARIANTS};
 use super::{
     Goal, Spec, Task, defaults, dots, external, layers, objectives, overrides, program, space,
 };
@@ -19,6 +20,14 @@ use super::{
 /// # Errors
 /// All problems in the order of the text. Those of `overrides` come first, with line 0.
 pub fn check(text: &[u8], overrides: &[(String, String)]) -> Result<Spec, Vec<Problem>> {
+    let mut root = parse(text)?;
+    let mut sink = Sink::default();
+    overrides::apply(&mut root, overrides, &mut sink);
+    read_tree(&root, sink)
+}
+
+/// The tree of a text, in which keys with dots are nested.
+pub(super) fn parse(text: &[u8]) -> Result<Node, Vec<Problem>> {
     let mut root = tree::parse(text)?;
     let mut sink = Sink::default();
     if !matches!(root.content, Content::Map(_)) {
@@ -27,16 +36,29 @@ pub fn check(text: &[u8], overrides: &[(String, String)]) -> Result<Spec, Vec<Pr
             root.describe()
         );
         sink.push(root.at, "", message);
-        return Err(sink.into_problems());
     }
     dots::expand(SWEEP, &mut root, &mut sink);
-    overrides::apply(&mut root, overrides, &mut sink);
-    let spec = read(&root, &mut sink);
-    if sink.is_empty() {
-        Ok(spec)
-    } else {
-        Err(sink.into_problems())
+    sink.into_result(root)
+}
+
+/// - `sink`: the problems so far.
+pub(super) fn read_tree(root: &Node, mut sink: Sink) -> Result<Spec, Vec<Problem>> {
+    for (key, message) in [
+        (
+            EXTENDS,
+            "can only stand in a file that a command of bonfire reads",
+        ),
+        (
+            VARIANTS,
+            "makes several sweeps, so it is only for a file that bonfire run, sweep submit or validate reads",
+        ),
+    ] {
+        if let Some(entry) = root.get(key) {
+            return Err(vec![Problem::new(entry.at, key, message)]);
+        }
     }
+    let spec = read(root, &mut sink);
+    sink.into_result(spec)
 }
 
 fn read(root: &Node, sink: &mut Sink) -> Spec {
@@ -182,10 +204,7 @@ fn read_task(root: &Node) -> Option<Task> {
 }
 
 fn word(node: &Node) -> Option<String> {
-    match &node.content {
-        Content::Scalar(_, raw) => Some(raw.clone()),
-        _ => None,
-    }
+    node.word().map(str::to_owned)
 }
 
 /// Possible kinds of a group: the one in the text or the default, and those that are searched.
@@ -237,7 +256,7 @@ fn find_unknown(root: &Node, node: &Node, group: &str, sink: &mut Sink) {
         } else if group == "model" && kinds_of(root, group).is_none() {
             // An unsupported kind of model may have other keys.
         } else if entry.key == "<<" {
-            sink.push(entry.at, path, "merge keys are not supported");
+            sink.push(entry.at, path, "a merge key needs a map, or a list of maps");
         } else if !SWEEP.is_group(&path) {
             let hint = super::rival_keys::suggest_for_sweep(&path);
             sink.push(entry.at, path, format!("unknown key{hint}"));

@@ -74,6 +74,8 @@ pub(super) fn find(spec: &Spec) -> Vec<Clash> {
     found.extend(unsupported.map(|message| Clash::new(&[trial_value::PATH], message)));
     let unsupported = super::confirm::unsupported(spec);
     found.extend(unsupported.map(|message| Clash::new(&["search.confirm"], message)));
+    let unsupported = super::confirm::unsupported_seeds(spec);
+    found.extend(unsupported.map(|message| Clash::new(&["train.seeds"], message)));
 
     // An inherited setting still has its default, which the source will replace.
     found.retain(|clash| !clash.paths.iter().any(|path| spec.inherits(path)));
@@ -93,6 +95,7 @@ fn find_in_data(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
     let sources = [
         ("data.dataset", Some(&data.dataset)),
         ("data.valid", data.valid.as_ref()),
+        ("data.test", data.test.as_ref()),
     ];
     for (path, _) in sources
         .into_iter()

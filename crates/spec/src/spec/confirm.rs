@@ -1,4 +1,5 @@
-//! `search.confirm`: at the end of a search, its best trials are trained again with other seeds.
+//! `search.confirm` and `train.seeds`: at the end of a sweep, its best trials are trained again
+//! with other seeds.
 
 use bonfire_search::{Assignment, Value};
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,19 @@ impl Spec {
         self.search.as_ref()?.confirm
     }
 
+    /// The number of repeats that the winner gets for `train.seeds`. The value that has won a
+    /// search is too good to count, so such a winner needs all seeds anew.
+    pub fn repeats_of_winner(&self) -> u32 {
+        let counted = u32::from(self.search.is_none());
+        self.train
+            .seeds
+            .map_or(0, |seeds| seeds.saturating_sub(counted))
+    }
+
+    pub fn has_several_trials(&self) -> bool {
+        self.search.is_some() || self.repeats_of_winner() > 0
+    }
+
     /// Whether this is a search that could have `search.confirm`.
     pub fn supports_confirm(&self) -> bool {
         self.search.is_some() && obstacle(self).is_none()
@@ -54,6 +68,22 @@ impl Spec {
 /// Why the `search.confirm` of a spec is not possible.
 pub(super) fn unsupported(spec: &Spec) -> Option<&'static str> {
     spec.confirm().and_then(|_| obstacle(spec))
+}
+
+/// Why the `train.seeds` of a spec is not possible.
+pub(super) fn unsupported_seeds(spec: &Spec) -> Option<&'static str> {
+    spec.train.seeds?;
+    if !spec.has_objective() {
+        Some("needs a result to measure: name its metric in search.objective.metric")
+    } else if !spec.other_objectives().is_empty() {
+        Some(
+            "repeats a single winner, so it needs a single objective; remove it, or use search.objective",
+        )
+    } else if spec.continuation.checkpoint.is_some() {
+        Some("cannot repeat a training that continues a checkpoint; remove it")
+    } else {
+        obstacle(spec)
+    }
 }
 
 fn obstacle(spec: &Spec) -> Option<&'static str> {

@@ -2,11 +2,10 @@
 
 use serde_json::Value as Json;
 
-use super::fields::SWEEP;
 use super::problem::Sink;
 use super::resolved::parameter_json;
 use super::tree::{self, Node};
-use super::{Difference, Limits, Spec, dots, field, hidden_address, overrides, parameter_names};
+use super::{Difference, Limits, Spec, field, hidden_address, overrides, parameter_names};
 
 /// Defaults of earlier releases that have changed since, in the form of canonical specs.
 const OLD_DEFAULTS: [(&str, &str); 1] = [("data.missing", "error")];
@@ -21,9 +20,8 @@ pub struct SpecText {
 impl SpecText {
     /// `None` if [`super::check`] refuses the text.
     pub fn of(text: &[u8], overrides: &[(String, String)]) -> Option<SpecText> {
-        let mut root = tree::parse(text).ok()?;
+        let mut root = super::check::parse(text).ok()?;
         let mut sink = Sink::default();
-        dots::expand(SWEEP, &mut root, &mut sink);
         overrides::apply(&mut root, overrides, &mut sink);
         sink.is_empty().then_some(SpecText { root })
     }
@@ -106,8 +104,10 @@ impl SpecText {
 
         if let (Some(old), Some(new)) = (&stored.data, &mut wanted.data) {
             new.dataset.clone_from(&old.dataset);
-            if let (Some(old), Some(new)) = (&old.valid, &mut new.valid) {
-                new.clone_from(old);
+            for (old, new) in [(&old.valid, &mut new.valid), (&old.test, &mut new.test)] {
+                if let (Some(old), Some(new)) = (old, new) {
+                    new.clone_from(old);
+                }
             }
         }
 
@@ -131,9 +131,9 @@ impl SpecText {
         (wanted, limits)
     }
 
-    /// Like [`SpecText::continues`], but the ranges of parameters and `search.confirm` may differ
-    /// too. Also returns the edit that gives the sweep those of the text, with its new
-    /// `search.limit`; it is empty if they are the same.
+    /// Like [`SpecText::continues`], but the ranges of parameters, `search.confirm` and
+    /// `train.seeds` may differ too. Also returns the edit that gives the sweep those of the text,
+    /// with its new `search.limit`; it is empty if they are the same.
     pub fn edits(&self, sweep: &str, spec: &Spec) -> Option<(Limits, Vec<(String, String)>)> {
         let stored = Spec::from_canonical(sweep).ok()?;
         if parameter_names(&stored) != parameter_names(spec) {
@@ -142,25 +142,34 @@ impl SpecText {
 
         let mut wanted = spec.clone();
         let mut edits = Vec::new();
-        let old = stored.search.as_ref()?;
-        let new = wanted.search.as_mut()?;
-        for parameter in new.space.parameters() {
-            if !old.space.parameters().contains(parameter) {
-                let path = format!("search.parameters.{}", parameter.name);
-                edits.push((path, parameter_json(parameter).to_string()));
+        // Seeds that were added later stay.
+        if let Some(seeds) = spec.train.seeds
+            && stored.train.seeds != Some(seeds)
+        {
+            edits.push(("train.seeds".to_owned(), seeds.to_string()));
+        }
+        wanted.train.seeds = stored.train.seeds;
+
+        if let (Some(old), Some(new)) = (&stored.search, &mut wanted.search) {
+            for parameter in new.space.parameters() {
+                if !old.space.parameters().contains(parameter) {
+                    let path = format!("search.parameters.{}", parameter.name);
+                    edits.push((path, parameter_json(parameter).to_string()));
+                }
             }
+
+            // One that was added later stays.
+            if let Some(confirm) = new.confirm.filter(|_| new.confirm != old.confirm) {
+                edits.push((
+                    "search.confirm".to_owned(),
+                    field::get(&confirm)?.to_string(),
+                ));
+            }
+
+            new.space = old.space.clone();
+            new.confirm = old.confirm;
         }
 
-        // One that was added later stays.
-        if let Some(confirm) = new.confirm.filter(|_| new.confirm != old.confirm) {
-            edits.push((
-                "search.confirm".to_owned(),
-                field::get(&confirm)?.to_string(),
-            ));
-        }
-
-        new.space = old.space.clone();
-        new.confirm = old.confirm;
         let limits = self.continues(sweep, &wanted)?;
         let changed = [
             ("trials", limits.trials.is_some()),

@@ -14,6 +14,9 @@ pub struct DataSpec {
     /// Validation rows, written like `dataset`. After submission `name@` with the complete digest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid: Option<String>,
+    /// Test rows, written like `valid`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test: Option<String>,
     pub label: Option<String>,
     /// The positive class. The command that submits the spec sets it if there are two classes;
     /// earlier versions did not.

@@ -65,6 +65,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
         train: TrainSpec {
             epochs: if noop { 1 } else { epochs },
             seed: 17,
+            seeds: None,
             device: DeviceSpec::Auto,
             engine: EngineSpec::Auto,
             precision: Precision::F32,
@@ -151,6 +152,7 @@ pub(super) fn data(task: Option<Task>) -> DataSpec {
     DataSpec {
         dataset: String::new(),
         valid: None,
+        test: None,
         label: None,
         positive: None,
         weight: None,

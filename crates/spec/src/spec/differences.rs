@@ -67,7 +67,7 @@ impl Spec {
     pub fn breaking_differences(&self, new: &Spec) -> Vec<Difference> {
         let has_new_dates = |spec: &Spec| spec.data.iter().any(DataSpec::has_dates_version_2);
         let is_breaking = |difference: &Difference| match difference.path {
-            "data.dataset" | "data.valid" | "train.small_categories" => false,
+            "data.dataset" | "data.valid" | "data.test" | "train.small_categories" => false,
             "data.augment.flip" | "data.augment.crop" | "train.seed" => !self.trains_network(),
             shards::PATH => self.virtual_shards() != new.virtual_shards(),
             "train.rows_version" => self.indexes_categories() != new.indexes_categories(),

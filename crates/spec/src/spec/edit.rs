@@ -12,7 +12,7 @@ use crate::excerpt::shorten;
 pub use resources::is_placement_key;
 
 /// The keys and groups that can change.
-const KEYS: [&str; 14] = [
+const KEYS: [&str; 15] = [
     "resources.priority",
     "resources.preempt",
     "resources.preemptible",
@@ -21,6 +21,7 @@ const KEYS: [&str; 14] = [
     PARAMETERS,
     START,
     "search.confirm",
+    "train.seeds",
     "resources.workers",
     "resources.gpu",
     "resources.memory",
@@ -87,6 +88,7 @@ impl Spec {
             every: self.checkpoint.every,
             ..checked.checkpoint
         };
+        spec.train.seeds = checked.train.seeds;
         spec.limits = checked.limits;
         spec.limits.is_from_fleet =
             self.limits.is_from_fleet && spec.limits.time == self.limits.time;

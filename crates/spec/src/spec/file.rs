@@ -66,7 +66,7 @@ impl FileKind {
             let kind = FileKind::ALL.into_iter().find(|kind| name == kind.name());
             return kind.ok_or_else(|| sink.into_problems());
         }
-        let is_sweep = ["model.kind", "command", "search"]
+        let is_sweep = ["model.kind", "command", "search", "extends", "variants"]
             .iter()
             .any(|path| root.find(path).is_some());
         if is_sweep || !matches!(root.content, Content::Map(_)) {

@@ -37,7 +37,7 @@ pub(super) fn fix(root: &mut Node, path: &str, value: &Node) -> Result<(), Strin
         );
     }
 
-    if let Some(parameters) = find_mut(root, &["search", "parameters"])
+    if let Some(parameters) = root.find_mut(&["search", "parameters"])
         && let Content::Map(entries) = &mut parameters.content
     {
         entries.retain(|entry| !fixed.contains(&entry.key));
@@ -108,17 +108,6 @@ fn mentions(text: &str, name: &str) -> bool {
         let after = text[at + name.len()..].chars().next();
         !before.is_some_and(is_name_char) && !after.is_some_and(is_name_char)
     })
-}
-
-pub(super) fn find_mut<'a>(node: &'a mut Node, path: &[&str]) -> Option<&'a mut Node> {
-    let Some((key, rest)) = path.split_first() else {
-        return Some(node);
-    };
-    let Content::Map(entries) = &mut node.content else {
-        return None;
-    };
-    let entry = entries.iter_mut().find(|entry| entry.key == *key)?;
-    find_mut(&mut entry.value, rest)
 }
 
 #[cfg(test)]

@@ -1,21 +1,24 @@
 //! Finds the position of a field in the text of a spec, for problems that depend on the data.
 
-use super::dots;
-use super::fields::SWEEP;
-use super::problem::{Pos, Problem, Sink};
-use super::tree::{self, Node};
+use super::check;
+use super::problem::{Pos, Problem};
+use super::tree::Node;
 
 /// Adds the positions of their fields to problems, if the text contains them.
 pub fn place(problems: &mut [Problem], text: &[u8]) {
-    let Ok(mut root) = tree::parse(text) else {
-        return;
-    };
-    dots::expand(SWEEP, &mut root, &mut Sink::default());
-    for problem in problems.iter_mut().filter(|p| p.line == 0) {
-        if let Some(at) = find(&root, &problem.path) {
-            problem.line = at.line;
-            problem.column = at.column;
-        }
+    if let Ok(root) = check::parse(text) {
+        problems
+            .iter_mut()
+            .for_each(|problem| place_in(&root, problem));
+    }
+}
+
+pub(super) fn place_in(root: &Node, problem: &mut Problem) {
+    if problem.line == 0
+        && let Some(at) = find(root, &problem.path)
+    {
+        problem.line = at.line;
+        problem.column = at.column;
     }
 }
 
@@ -46,6 +49,7 @@ fn find(root: &Node, path: &str) -> Option<Pos> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use super::super::tree;
     use super::*;
 
     const TEXT: &str = "# a: comment\nkind: sweep\ndata:\n  dataset: ./a.csv\n\n  split: { train: 0.8, valid: 0.2 }\n  label: y\nmodel: { kind: mlp,\n         hidden: [1, 2] }\nlabel: no\nsearch:\n  parameters:\n    data.batch: { values: [1, 2] }\n    model.hidden[0]: { min: 1, max: 2 }\n";

@@ -49,6 +49,7 @@ mod require;
 mod resolved;
 mod rival_keys;
 mod schema;
+mod separate;
 mod shards;
 mod similarity;
 mod space;
@@ -63,6 +64,7 @@ mod trial_value;
 mod units;
 mod values;
 mod warm_start;
+mod written;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,6 +109,7 @@ pub use program::{
     parameter_names, pieces, prefix_of_all,
 };
 pub use schema::json_schema;
+pub use separate::{Separate, TEST, VALID};
 pub use shards::{LARGE_MODEL_PARAMETERS, normalisation_notice};
 pub(crate) use space::value_text;
 pub use split::{Shares, Split, SplitBy};
@@ -119,6 +122,7 @@ pub use trial_value::TrialValue;
 pub use units::{bytes as parse_bytes, duration as parse_duration_ms};
 pub use values::{parameters_json, value_from_json, value_json};
 pub use warm_start::MODEL_FROM;
+pub use written::{SpecSource, Written};
 
 /// A valid spec with all defaults. `search: None` is a sweep with one trial.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

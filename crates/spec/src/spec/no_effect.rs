@@ -14,7 +14,7 @@ use super::{ModelSpec, Spec, SpecText, SplitBy, Task, defaults, value_text};
 const PROGRAM_KEYS: [(&str, &str); 9] = [
     (
         "files",
-        "A built-in model reads only data.dataset and data.valid",
+        "A built-in model reads only data.dataset, data.valid and data.test",
     ),
     (
         "setup",
@@ -52,7 +52,7 @@ const TO_WANDB: &str = "To copy a sweep to W&B, use examples/wandb";
 const TO_MLFLOW: &str = "for MLflow, use --mlflow URL of bonfire coordinator, up or run";
 
 /// The keys about gradients and batches. Trees and the noop model have neither.
-const NETWORK_KEYS: [&str; 10] = [
+pub(super) const NETWORK_KEYS: [&str; 10] = [
     "optimizer",
     "schedule",
     "data.batch",

@@ -39,22 +39,12 @@ pub(super) fn apply(root: &mut Node, overrides: &[(String, String)], sink: &mut 
 }
 
 fn clear_positions(node: &mut Node) {
-    node.at = Pos::default();
-    match &mut node.content {
-        Content::Scalar(..) => {}
-        Content::List(items) => items.iter_mut().for_each(clear_positions),
-        Content::Map(entries) => {
-            for entry in entries {
-                entry.at = Pos::default();
-                clear_positions(&mut entry.value);
-            }
-        }
-    }
+    node.change_positions(&|at| *at = Pos::default());
 }
 
 /// Sets a value. Keys may contain dots, as in `search.parameters`, so the longest matching key is
 /// used.
-fn set(node: &mut Node, path: &str, value: Node) -> Result<(), String> {
+pub(super) fn set(node: &mut Node, path: &str, value: Node) -> Result<(), String> {
     if path.is_empty() || path.split('.').any(str::is_empty) {
         return Err("expected a path such as optimizer.lr".into());
     }

@@ -199,6 +199,17 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         return;
     };
 
+    if data
+        .test
+        .as_deref()
+        .is_some_and(|test| is_input(test) || spec.awaits_rows())
+    {
+        refuse(
+            "data.test",
+            "cannot be combined with rows from an input; use data.split.test",
+        );
+    }
+
     let from = &spec.continuation.from;
     if spec.awaits_source() && !spec.step.has_path(from) {
         let unknown = spec.step.unknown_input_of(from);

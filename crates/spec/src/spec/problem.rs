@@ -13,6 +13,8 @@ pub struct Pos {
 /// One problem of a spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
+    /// Set if the position is in a file that the spec extends.
+    pub file: Option<String>,
     /// From 1; 0 for values from `--set` or a trial.
     pub line: u32,
     /// From 1, in characters.
@@ -27,6 +29,7 @@ impl Problem {
     /// A problem at a position.
     pub fn new(at: Pos, path: impl Into<String>, message: impl Into<String>) -> Problem {
         Problem {
+            file: None,
             line: at.line,
             column: at.column,
             path: path.into(),
@@ -154,6 +157,14 @@ impl Sink {
 
     pub(super) fn is_empty(&self) -> bool {
         self.problems.is_empty()
+    }
+
+    pub(super) fn into_result<T>(self, value: T) -> Result<T, Vec<Problem>> {
+        if self.is_empty() {
+            Ok(value)
+        } else {
+            Err(self.into_problems())
+        }
     }
 
     /// All problems in the order of the text.

@@ -193,7 +193,7 @@ impl Program {
 }
 
 /// Keys and groups that programs support.
-pub(super) const KEYS: [&str; 35] = [
+pub(super) const KEYS: [&str; 36] = [
     "kind",
     "version",
     "name",
@@ -218,6 +218,7 @@ pub(super) const KEYS: [&str; 35] = [
     "search",
     "train.epochs",
     "train.seed",
+    "train.seeds",
     "train.virtual_shards",
     "resources",
     "limits",

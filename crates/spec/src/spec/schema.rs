@@ -29,6 +29,7 @@ pub fn json_schema(kind: FileKind) -> Json {
             for (key, value) in trial_rules() {
                 schema[key] = value;
             }
+            allow_sharing(&mut schema);
         }
         FileKind::Dataset => {
             schema["allOf"] = json!([{ "required": ["source"] }]);
@@ -54,6 +55,26 @@ pub fn json_schema(kind: FileKind) -> Json {
     }
 
     schema
+}
+
+/// Adds `extends` and `variants`. A file that extends another one needs no other key.
+fn allow_sharing(schema: &mut Json) {
+    schema["properties"]["extends"] = json!({
+        "description": "files whose settings this one inherits, relative to this file",
+        "type": ["string", "array"],
+        "items": { "type": "string" },
+    });
+    schema["properties"]["variants"] = json!({
+        "description": "a sweep for each name, with the settings that it changes",
+        "type": "object",
+        "additionalProperties": { "type": ["object", "null"] },
+    });
+    let rules = ["required", "if", "then", "else"].map(|key| {
+        let rule = schema.as_object_mut().and_then(|all| all.remove(key));
+        (key.to_owned(), rule.unwrap_or_default())
+    });
+    schema["if"] = json!({ "required": ["extends"] });
+    schema["else"] = Map::from_iter(rules).into();
 }
 
 /// The alternatives of an `anyOf` that requires one of two keys.
@@ -330,12 +351,15 @@ mod tests {
         for kind in FileKind::ALL {
             let mut found = BTreeSet::new();
             leaves(kind.table(), &json_schema(kind), "", &mut found);
-            let supported: BTreeSet<String> = kind
+            let mut supported: BTreeSet<String> = kind
                 .table()
                 .all()
                 .filter(|field| !matches!(field.ty, FieldType::Unsupported))
                 .map(|field| field.path.to_owned())
                 .collect();
+            if kind == FileKind::Sweep {
+                supported.extend(["extends", "variants"].map(str::to_owned));
+            }
             assert_eq!(found, supported);
         }
     }
@@ -343,8 +367,10 @@ mod tests {
     #[test]
     fn fields_have_types_ranges_and_descriptions() {
         let schema = json_schema(FileKind::Sweep);
-        assert_eq!(schema["required"], json!(["kind", "version", "name"]));
-        assert_eq!(schema["else"]["else"]["required"], json!(["model"]));
+        let whole = &schema["else"];
+        assert_eq!(schema["if"]["required"], json!(["extends"]));
+        assert_eq!(whole["required"], json!(["kind", "version", "name"]));
+        assert_eq!(whole["else"]["else"]["required"], json!(["model"]));
         let lr = &schema["properties"]["optimizer"]["properties"]["lr"];
         assert_eq!(lr["exclusiveMinimum"], json!(0.0));
         assert_eq!(lr["description"], json!("learning rate after the warm-up"));

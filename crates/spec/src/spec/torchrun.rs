@@ -171,7 +171,7 @@ impl<'a> Torchrun<'a> {
             refuse("rdzv-backend", &|backend| backend != "static", why);
         }
 
-        if spec.search.is_some() && self.option("standalone").is_none() {
+        if spec.has_several_trials() && self.option("standalone").is_none() {
             let why = "gives all trials the same port; remove it, and bonfire chooses a port for each trial";
             refuse("master-port", &|_| self.is_in_shell, why);
             if workers == 1 {

@@ -8,6 +8,9 @@ use super::is_default;
 pub struct TrainSpec {
     pub epochs: u32,
     pub seed: u64,
+    /// The number of seeds with which the winner is measured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seeds: Option<u32>,
     pub device: DeviceSpec,
     #[serde(default, skip_serializing_if = "is_default")]
     pub engine: EngineSpec,

@@ -1,8 +1,9 @@
 //! Parses a spec into a tree of nodes with positions. Knows YAML, but no fields.
 //!
-//! Supports the necessary part of YAML 1.2: one document, no tags, directives or merge keys. JSON
+//! Supports the necessary part of YAML 1.2: one document, no tags or directives. JSON
 //! is also valid YAML. [`Syntax::Lenient`] accepts more.
 
+mod changes;
 mod lenient;
 
 use std::collections::BTreeMap;
@@ -18,13 +19,11 @@ pub const DEPTH_MAX: usize = 32;
 /// Maximum number of nodes, after expanding aliases.
 pub const NODES_MAX: usize = 100_000;
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(super) enum Syntax {
     /// That of sweeps.
-    #[default]
     Strict,
-    /// That of the other kinds of file, with directives, tags, merge keys, and the scalars of YAML
-    /// 1.1.
+    /// That of the other kinds of file, with directives, tags, and the scalars of YAML 1.1.
     Lenient {
         /// Whether a tag stands for a key: `!key value` is then `{ key: value }`.
         is_key: fn(&str) -> bool,
@@ -92,6 +91,14 @@ impl Node {
             node = &entry.value;
         }
         at
+    }
+
+    /// A scalar as it is written.
+    pub(super) fn word(&self) -> Option<&str> {
+        match &self.content {
+            Content::Scalar(_, raw) => Some(raw),
+            _ => None,
+        }
     }
 
     pub(super) fn is_null(&self) -> bool {
@@ -224,10 +231,7 @@ pub(super) fn parse_with(syntax: Syntax, text: &[u8], hint: &str) -> Result<Node
         _ => text,
     };
 
-    let mut builder = Builder {
-        syntax,
-        ..Builder::default()
-    };
+    let mut builder = Builder::default();
     let mut options = Options::default();
     options.disallow_directives = matches!(syntax, Syntax::Strict);
     options.set_emit_comments(false);
@@ -313,7 +317,6 @@ enum PartialContent {
 
 #[derive(Default)]
 struct Builder {
-    syntax: Syntax,
     /// From the outermost to the innermost.
     unfinished: Vec<Unfinished>,
     root: Option<Node>,
@@ -417,10 +420,7 @@ impl Builder {
         };
         let content = match content {
             PartialContent::List(items) => Content::List(items),
-            PartialContent::Map(entries, _) => match self.syntax {
-                Syntax::Strict => Content::Map(entries),
-                Syntax::Lenient { .. } => Content::Map(lenient::merge(entries)),
-            },
+            PartialContent::Map(entries, _) => Content::Map(lenient::merge(entries)),
         };
         self.finish(
             Node { at, content }.below(key),

@@ -8,7 +8,6 @@ use crate::meaning::{Categories, has_truth_values};
 use crate::spec::{ColumnKind, DataSpec, Missing, Problem, Spec, SplitBy, Task};
 
 const COLUMN: &str = "data.split.column";
-const VALID: &str = "data.valid";
 
 impl Checker<'_> {
     pub(super) fn check_split(&mut self, data: &DataSpec, task: Task, rows: Rows) {
@@ -130,7 +129,7 @@ impl Checker<'_> {
     /// - `label`: the column in the dataset.
     /// - `valid`: the same column in the validation rows.
     /// - `left_out_max`: how many validation rows `data.missing` may leave out.
-    fn check_new_classes(&mut self, label: &Column, valid: &Column, left_out_max: u64) {
+    fn check_new_classes(&mut self, key: &str, label: &Column, valid: &Column, left_out_max: u64) {
         let rows = label.nulls + label.top.iter().map(|(_, rows)| rows).sum::<u64>();
         // Statistics of exactly one block may come from the first rows of a larger file.
         if label.distinct != Some(label.top.len() as u64) || rows == BLOCK_ROWS {
@@ -145,19 +144,20 @@ impl Checker<'_> {
                 "column {:?} has classes that do not occur in the dataset, such as {class:?}; correct or remove such rows",
                 label.name
             );
-            self.push(VALID, message);
+            self.push(key, message);
         }
     }
 }
 
-/// Checks the columns of `data.valid` against those of the dataset. Only columns that are used must
-/// exist.
+/// Checks the columns of `data.valid` or `data.test` against those of the dataset. Only columns
+/// that are used must exist.
 ///
 /// - `spec`: after [`super::complete`].
 ///
 /// # Errors
 /// Columns that are missing, have another kind, or lack values, and classes that the dataset lacks.
-pub fn validate_validation_rows(
+pub fn validate_separate_rows(
+    key: &str,
     spec: &Spec,
     columns: &[Column],
     valid: &[Column],
@@ -169,7 +169,7 @@ pub fn validate_validation_rows(
 
     let mut checker = Checker::new(valid);
     if rows.count() == 0 {
-        checker.push(VALID, "has no rows");
+        checker.push(key, "has no rows");
     }
 
     let label = label_column(data, columns);
@@ -179,7 +179,7 @@ pub fn validate_validation_rows(
         .chain(label)
     {
         let name = &column.name;
-        let Some(other) = find_in_valid(&mut checker, name) else {
+        let Some(other) = find_in_separate(&mut checker, key, name) else {
             continue;
         };
         let are_truth_values = has_truth_values(column) && has_truth_values(&other);
@@ -189,25 +189,25 @@ pub fn validate_validation_rows(
                 kind_text(&other),
                 kind_text(column)
             );
-            checker.push(VALID, message);
+            checker.push(key, message);
             continue;
         }
         if data.label.as_ref() == Some(name) {
-            checker.check_missing_labels(VALID, data, &other);
+            checker.check_missing_labels(key, data, &other);
             if spec.task == Some(Task::Classification) {
-                checker.check_new_classes(column, &other, left_out_max);
+                checker.check_new_classes(key, column, &other, left_out_max);
             }
         } else {
-            checker.check_missing(VALID, data, &other);
+            checker.check_missing(key, data, &other);
             if data.missing == Missing::Drop || column.kind == ColumnKind::Image {
                 left_out_max += other.nulls;
             }
         }
-        checker.check_finite(VALID, &other);
+        checker.check_finite(key, &other);
     }
 
     for name in data.join_only_columns() {
-        find_in_valid(&mut checker, name);
+        find_in_separate(&mut checker, key, name);
     }
 
     if checker.problems.is_empty() {
@@ -217,13 +217,13 @@ pub fn validate_validation_rows(
     }
 }
 
-/// Finds a column of the validation rows. Reports a problem if there is none.
-fn find_in_valid(checker: &mut Checker<'_>, name: &str) -> Option<Column> {
+/// Finds a column of the separate rows. Reports a problem if there is none.
+fn find_in_separate(checker: &mut Checker<'_>, key: &str, name: &str) -> Option<Column> {
     let found = checker.get(name).cloned();
     if found.is_none() {
         let hint = checker.hint(name);
         let message = format!("has no column {name:?}, which the dataset has{hint}");
-        checker.push(VALID, message);
+        checker.push(key, message);
     }
     found
 }

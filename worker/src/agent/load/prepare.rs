@@ -10,6 +10,7 @@ use bonfire_domain::dataset::{DatasetFile, Preparation};
 use bonfire_domain::leader::lease::WHOLE;
 use bonfire_domain::messages::order::Activity;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::spec::Separate;
 use bonfire_domain::{Digest, Slot, SweepId};
 use bonfire_runtime::protocol::frames::PrepareOrder;
 use tokio::sync::oneshot;
@@ -51,9 +52,9 @@ struct CachedManifest {
 /// What an executor is to prepare.
 pub(super) struct Task<'a> {
     pub preparation: &'a Preparation,
-    /// The manifests of the dataset and of the validation dataset, as JSON.
+    /// The manifests of the dataset and of the separate ones, as JSON.
     pub dataset: String,
-    pub valid: Option<String>,
+    pub separate: Separate<String>,
     /// The files that the executor reads.
     pub files: Vec<DatasetFile>,
     /// See [`PrepareOrder::part`].
@@ -203,18 +204,16 @@ impl Loader {
         preparation: &'a Preparation,
     ) -> Result<Task<'a>, AttemptEnd> {
         let (dataset, mut files) = self.dataset(preparation.version).await?;
-        let valid = match preparation.valid {
-            Some(version) => {
-                let (valid, valid_files) = self.dataset(version).await?;
-                files.extend(valid_files);
-                Some(valid)
-            }
-            None => None,
-        };
+        let mut separate = Separate::default();
+        for (key, version) in preparation.separate().each() {
+            let (manifest, own_files) = self.dataset(version).await?;
+            files.extend(own_files);
+            separate.set(key, manifest);
+        }
         Ok(Task {
             preparation,
             dataset,
-            valid,
+            separate,
             files,
             part: None,
             pieces: StoredPieces::Ignore,
@@ -255,7 +254,7 @@ impl Loader {
             key: Digest::of(server.socket.name.as_bytes()),
             preparation,
             dataset: task.dataset,
-            valid: task.valid,
+            separate: task.separate,
             features,
             part: task.part,
             gpu,

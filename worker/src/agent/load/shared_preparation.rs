@@ -28,8 +28,8 @@ impl Loader {
                 .map_err(|error| failed(Failure::Io, error))
         };
         let dataset = read(&whole.dataset)?;
-        let valid = whole.valid.as_deref().map(read).transpose()?;
-        let Some(division) = Division::of(&dataset, valid.as_ref(), preparation) else {
+        let separate = whole.separate.as_ref().try_map(|json| read(json))?;
+        let Some(division) = Division::of(&dataset, separate.as_ref(), preparation) else {
             return Ok(None);
         };
 
@@ -125,7 +125,7 @@ impl Loader {
 
         let task = Task {
             dataset: whole.dataset.clone(),
-            valid: whole.valid.clone(),
+            separate: whole.separate.clone(),
             files: division.inputs(part).map_err(invalid)?,
             part: Some((part.results.to_vec(), part.number)),
             ..*whole

@@ -13,6 +13,7 @@ use bonfire_data::{DataError, Division, FeatureJob, PendingPart, Progress, prepa
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{BlobRef, DatasetManifest, Preparation, PreparedManifest};
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::spec::Separate;
 use bonfire_runtime::executor::outbox::Outbox;
 use bonfire_runtime::protocol::ends::damaged_dataset;
 use bonfire_runtime::protocol::frames::{BlobSocket, ExecutorMessage, PrepareOrder};
@@ -34,11 +35,10 @@ pub fn run(order: &PrepareOrder, outbox: &Outbox) -> Result<String, AttemptEnd> 
     let documents = PrepareDocuments {
         preparation: serde_json::from_str(&order.preparation).map_err(json_error)?,
         dataset: serde_json::from_str(&order.dataset).map_err(json_error)?,
-        valid: order
-            .valid
-            .as_deref()
-            .map(serde_json::from_str)
-            .transpose()
+        separate: order
+            .separate
+            .as_ref()
+            .try_map(|json| serde_json::from_str(json))
             .map_err(json_error)?,
         features: features.collect::<Result<_, _>>().map_err(json_error)?,
     };
@@ -93,7 +93,7 @@ impl DownloadedFile {
 struct PrepareDocuments {
     preparation: Preparation,
     dataset: DatasetManifest,
-    valid: Option<DatasetManifest>,
+    separate: Separate<DatasetManifest>,
     features: Vec<PreparedManifest>,
 }
 
@@ -107,7 +107,7 @@ impl PrepareDocuments {
         progress: &mut dyn FnMut(Progress) -> bool,
     ) -> Result<String, AttemptEnd> {
         let dataset = &self.dataset;
-        let valid = self.valid.as_ref();
+        let separate = self.separate.as_ref();
         let preparation = &self.preparation;
         let features = &self.features[..];
 
@@ -115,11 +115,12 @@ impl PrepareDocuments {
             results,
             number: *number,
         });
-        let divided_part = Division::of(dataset, valid, preparation).zip(part);
+        let divided_part = Division::of(dataset, separate, preparation).zip(part);
         let inputs = match &divided_part {
             Some((division, part)) => division.inputs(*part).map_err(from_data_error)?,
-            None => valid
-                .into_iter()
+            None => separate
+                .each()
+                .map(|(_, one)| one)
                 .chain([dataset])
                 .flat_map(|version| version.files.clone())
                 .collect(),
@@ -164,9 +165,17 @@ impl PrepareDocuments {
                 error => from_data_error(error),
             })
         } else {
-            prepare_from_features(dataset, valid, preparation, features, &path, out, progress)
-                .map_err(from_data_error)
-                .and_then(to_json)
+            prepare_from_features(
+                dataset,
+                separate,
+                preparation,
+                features,
+                &path,
+                out,
+                progress,
+            )
+            .map_err(from_data_error)
+            .and_then(to_json)
         };
 
         match downloaded.into_inner() {

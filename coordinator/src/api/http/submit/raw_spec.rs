@@ -75,10 +75,11 @@ pub(super) fn pin_versions(
         Err(message) => problems.push(Problem::at_path("data.dataset", message)),
     }
 
-    match data.valid.as_deref().map(|valid| find(library, valid)) {
-        Some(Ok((name, version))) => data.valid = Some(format!("{name}@{}", version.hex())),
-        Some(Err(message)) => problems.push(Problem::at_path("data.valid", message)),
-        None => {}
+    for (key, text) in data.separate_mut().each() {
+        match find(library, text) {
+            Ok((name, version)) => *text = format!("{name}@{}", version.hex()),
+            Err(message) => problems.push(Problem::at_path(key, message)),
+        }
     }
 
     if problems.is_empty() {

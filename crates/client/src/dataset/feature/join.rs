@@ -19,8 +19,8 @@ pub fn joined_name(name: &str) -> String {
     derived_name(name, ".joined")
 }
 
-/// Joins the feature views in a spec to the training and validation rows, and stores the results as
-/// dataset versions. Returns the name and the manifest of the training rows, replaces `data.valid`,
+/// Joins the feature views in a spec to all its rows, and stores the results as dataset versions.
+/// Returns the name and the manifest of the training rows, replaces `data.valid` and `data.test`,
 /// and adds the entities of the views to `data.drop`.
 ///
 /// - `name`, `rows`: the training rows.
@@ -44,13 +44,14 @@ pub async fn join(
     }
     let definitions: Vec<&View> = views.iter().map(|(view, _)| view).collect();
     name_entities(data, &definitions, &rows.columns)?;
-    if let Some(valid) = &data.valid {
-        let rows = manifest_of(client, valid).await?;
-        let joined = add(client, &rows, data, &views, folder).await?;
-        let name = joined_name(valid.split('@').next().unwrap_or_default());
+    let settings = data.clone();
+    for (_, text) in data.separate_mut().each() {
+        let rows = manifest_of(client, text).await?;
+        let joined = add(client, &rows, &settings, &views, folder).await?;
+        let name = joined_name(text.split('@').next().unwrap_or_default());
         let name = usable_name(client, name).await?;
         import::register(client, &name, &joined, folder).await?;
-        data.valid = Some(format!("{name}@{}", joined.version.hex()));
+        *text = format!("{name}@{}", joined.version.hex());
     }
     let joined = add(client, rows, data, &views, folder).await?;
     let name = usable_name(client, joined_name(name)).await?;

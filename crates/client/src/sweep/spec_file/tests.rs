@@ -7,7 +7,7 @@ fn read(path: &Path) -> SpecFile {
 
 #[track_caller]
 fn check_source(written: &str, expected: Result<SpecRows, &str>) {
-    match (find_source(Path::new("configs/a.yaml"), written), expected) {
+    match (find_source(Path::new("configs"), written), expected) {
         (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{written}"),
         (Err(found), Err(part)) => assert!(found.contains(part), "{found}"),
         (found, expected) => panic!("{found:?}, expected {expected:?}"),

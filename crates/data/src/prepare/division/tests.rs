@@ -56,11 +56,24 @@ fn images_in_parts_equal_those_of_one_machine() {
     let other = images(folder, &[4]);
     let blob = |digest: &Digest| folder.join(digest.hex());
 
+    let third = images(folder, &[5, 6]);
+    let none = Separate::default();
+    let both = Separate {
+        valid: Some(&other),
+        test: Some(&third),
+    };
+
     // With 80 pixels a side, decoded files have checksums.
-    for (split, size, valid, is_damaged) in [
-        ("{ train: 0.6, valid: 0.2, test: 0.1 }", 80, None, false),
-        ("{ folds: 3 }", 80, None, true),
-        ("{ train: 0.8, valid: 0.2 }", 16, Some(&other), false),
+    for (split, size, separate, is_damaged) in [
+        ("{ train: 0.6, valid: 0.2, test: 0.1 }", 80, none, false),
+        ("{ folds: 3 }", 80, none, true),
+        (
+            "{ train: 0.8, valid: 0.2 }",
+            16,
+            Separate { test: None, ..both },
+            false,
+        ),
+        ("{ train: 0.8, valid: 0.2 }", 16, both, false),
     ] {
         let text = format!(
             "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: {{ kind: cnn }}\n\
@@ -68,10 +81,11 @@ fn images_in_parts_equal_those_of_one_machine() {
         );
         let spec = bonfire_spec::spec::check(text.as_bytes(), &[]).unwrap();
         let preparation = Preparation {
-            valid: valid.map(|valid| valid.version),
+            valid: separate.valid.map(|valid| valid.version),
+            test: separate.test.map(|test| test.version),
             ..Preparation::of(&spec, dataset.version).unwrap()
         };
-        let division = Division::of(&dataset, valid, &preparation).unwrap();
+        let division = Division::of(&dataset, separate, &preparation).unwrap();
         let mut results = Vec::new();
         let blobs = Folder(folder.to_owned(), is_damaged);
         for _ in division.steps() {
@@ -90,7 +104,9 @@ fn images_in_parts_equal_those_of_one_machine() {
             let step: Vec<String> = (0..division.parts(&results).unwrap()).map(run).collect();
             results.push(step);
         }
-        let alone = crate::prepare(&dataset, valid, &preparation, &blob, folder, &mut |_| true);
+        let alone = crate::prepare(&dataset, separate, &preparation, &blob, folder, &mut |_| {
+            true
+        });
         assert_eq!(division.join(&results).unwrap(), alone.unwrap(), "{split}");
     }
 }

@@ -115,7 +115,7 @@ fn pieces_of_several_machines_equal_the_features_of_one() {
 
     let out = folder.path();
     let mut keys = Vec::new();
-    let division = crate::Division::of(&dataset, None, &preparation).unwrap();
+    let division = crate::Division::of(&dataset, Default::default(), &preparation).unwrap();
     let piece = |number| {
         let mut store = |piece: &PreparedManifest| keys.push(piece.key);
         let piece =

@@ -158,7 +158,10 @@ pub(super) fn prepare_both(
     preparation.split.valid = 0.0;
     let manifest = prepare(
         &data.dataset,
-        Some(&valid.dataset),
+        Separate {
+            valid: Some(&valid.dataset),
+            test: None,
+        },
         &preparation,
         &data.blob(),
         data.directory.path(),

@@ -33,6 +33,18 @@ pub(crate) struct Fingerprint {
     kept: Option<SweepId>,
     /// Whether a sweep of the same step has run in the same folder since, and was deleted.
     is_overwritten: bool,
+    variant: Option<VariantPlace>,
+}
+
+/// Where a sweep stood among the variants of a spec, in the last run that has used it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct VariantPlace {
+    /// That of the spec with the variants.
+    pub name: String,
+    /// The same for all variants of a run.
+    pub run: WallMs,
+    pub place: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -64,6 +76,10 @@ impl Sweep {
     /// The earlier sweep that has the results of this sweep's step.
     pub fn kept_step(&self) -> Option<SweepId> {
         self.fingerprint.kept
+    }
+
+    pub(crate) fn variant_place(&self) -> Option<&VariantPlace> {
+        self.fingerprint.variant.as_ref()
     }
 
     pub(crate) fn is_overwritten(&self) -> bool {
@@ -184,7 +200,7 @@ impl Cluster {
                 return;
             }
         }
-        let starts_over = is_from_nothing && sweep.spec.search.is_none();
+        let starts_over = is_from_nothing && !sweep.spec.has_several_trials();
         let record = sweep.fingerprint.files.get_or_insert_default();
         Arc::make_mut(record).add(id.trial.number, report, starts_over);
     }
@@ -282,6 +298,11 @@ impl Cluster {
             StepAction::Continue { submitted } => self.continue_step(id, submitted, at),
             StepAction::Redo { tasks } => self.redo_tasks(id, &tasks, at),
             StepAction::Keep { candidate } => self.keep_step(id, candidate, at),
+            StepAction::LineUp { name, place } => {
+                let run = at;
+                self.sweep_mut(id)?.fingerprint.variant = Some(VariantPlace { name, run, place });
+                Ok(vec![])
+            }
             StepAction::Replace => {
                 let hold = self.held_steps.get_mut(&id).ok_or_else(stale)?;
                 let candidates = std::mem::take(&mut hold.candidates);

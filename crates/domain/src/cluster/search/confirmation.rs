@@ -1,5 +1,6 @@
 //! `search.confirm`: repeats the best trials with other seeds, in rounds.
 //! [`crate::model::seed_comparison`] compares the results.
+//! `train.seeds` then adds a last round for the winner, whose results decide nothing.
 //!
 //! The best trials are the *candidates*, and each run of a candidate with another seed is a
 //! *repeat*. Repeats are trials of the sweep. The sampler and the scheduler do not learn from
@@ -71,6 +72,86 @@ impl Sweep {
     /// The command that starts the next round of repeats, for a sweep that would otherwise be
     /// complete now.
     pub fn next_repeats(&self) -> Option<Command> {
+        self.repeats_of_candidates()
+            .or_else(|| self.repeats_of_winner())
+    }
+
+    /// Whether the repeats have begun, to which no limit of the search applies.
+    pub fn is_repeating(&self) -> bool {
+        let is_open = |number: &u32| {
+            self.trial(*number)
+                .is_some_and(|trial| !trial.state.is_terminal())
+        };
+        self.is_confirming() || self.edit_history.repeats.keys().any(is_open)
+    }
+
+    /// The trials that measure the winner, each after its seed. Without `train.seeds`, or if the
+    /// winner cannot be repeated, that is the winner alone.
+    pub fn seeds_of_winner(&self) -> Vec<(u64, u32)> {
+        let Some((_, best)) = self.best_trial() else {
+            return Vec::new();
+        };
+        let repeats = self.measuring_repeats(best);
+        let own = (self.spec.search.is_none() || repeats.is_empty()).then(|| {
+            let searched = self
+                .trial(best)
+                .and_then(|trial| trial.parameters.get(self.spec.seed_parameter())?.as_f64());
+            let seed = searched.map(|seed| seed as u64).or(self.own_seed(best));
+            (seed.unwrap_or(self.spec.train.seed), best)
+        });
+        let started = repeats
+            .into_iter()
+            .filter_map(|(repeat, number)| Some((repeat.seed, number?)));
+        own.into_iter().chain(started).collect()
+    }
+
+    /// The repeats that `train.seeds` asks for, and their trials if they exist. Their seeds follow
+    /// those of `search.confirm`, which have helped to choose the winner.
+    fn measuring_repeats(&self, best: u32) -> Vec<(Repeat, Option<u32>)> {
+        let of = self.repeat(best).map_or(best, |repeat| repeat.of);
+        let is_fork = self.trial(of).is_some_and(|trial| trial.parent.is_some());
+        if is_fork && !self.spec.has_own_loop() {
+            return Vec::new();
+        }
+
+        let length = self.full_length(of);
+        let has_length = |number: &u32| {
+            self.trial(*number)
+                .is_some_and(|trial| trial.target_epoch == length)
+        };
+        let of_seed = |seed: u64| {
+            let mut repeats = self.edit_history.repeats.iter();
+            let found = repeats.rfind(|(number, other)| {
+                (other.of, other.seed) == (of, seed) && has_length(number)
+            });
+            (Repeat { of, seed }, found.map(|(number, _)| *number))
+        };
+        let first = self.spec.confirm().map_or(0, |confirm| confirm.seeds);
+        let seeds = (first as usize..).map(|round| self.seed_of(round));
+        // The winner may be a fork of an earlier winner's repeat.
+        let unused = seeds.filter(|seed| Some(*seed) != self.own_seed(of));
+        let wanted = unused.take(self.spec.repeats_of_winner() as usize);
+        wanted.map(of_seed).collect()
+    }
+
+    fn repeats_of_winner(&self) -> Option<Command> {
+        self.spec.train.seeds?;
+        let (_, best) = self.best_trial()?;
+        let missing = self
+            .measuring_repeats(best)
+            .into_iter()
+            .filter(|(_, number)| number.is_none());
+        let repeats: Vec<Repeat> = missing.map(|(repeat, _)| repeat).collect();
+        (!repeats.is_empty()).then(|| Command::Confirm {
+            sweep: self.id,
+            first: self.next,
+            candidates: self.edit_history.candidates.clone(),
+            repeats,
+            with_stages: true,
+        })
+    }
+
+    fn repeats_of_candidates(&self) -> Option<Command> {
         let is_reopened = self.exhausted == Some(Reason::Reopened);
         let confirm = self.spec.confirm()?;
         if is_reopened && !self.is_confirming() {
@@ -256,7 +337,8 @@ impl Cluster {
         };
 
         let is_idle = sweep.running.is_empty() && sweep.waiting.is_empty();
-        if !may_continue || !is_idle || sweep.trials_left() > 0 || sweep.spec.confirm().is_none() {
+        let has_repeats = sweep.spec.confirm().is_some() || sweep.spec.train.seeds.is_some();
+        if !may_continue || !is_idle || sweep.trials_left() > 0 || !has_repeats {
             return Err(Refusal::wrong_state(
                 sweep.state.name(),
                 "repeat its best trials",

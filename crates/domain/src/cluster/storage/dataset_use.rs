@@ -32,9 +32,9 @@ impl Cluster {
                 return needs("", sweep.dataset)
                     || sources.any(|source| needs(source.text, source.version()));
             };
-            let mut valid = data.valid.iter();
+            let mut separate = data.separate().each();
             needs(&data.dataset, sweep.dataset)
-                || valid.any(|valid| needs(valid, parse_version(valid)))
+                || separate.any(|(_, text)| needs(text, parse_version(text)))
                 // The sweep has its own copy of the rows that it joined from a feature view. But
                 // predictions join the view's newest version, so one version must remain.
                 || (deletes_all_versions && data.join.iter().any(|view| view == name))

@@ -172,17 +172,17 @@ fn may_need_new_rows(sweep: &Sweep) -> bool {
     is_search && matches!(sweep.state, SweepState::Running)
 }
 
-/// The dataset versions with the training rows and the validation rows of a sweep.
+/// The dataset versions with the rows of a sweep.
 fn versions_of(sweep: &Sweep) -> impl Iterator<Item = Digest> {
-    let valid = sweep
+    let separate = sweep
         .spec
         .data
-        .as_ref()
-        .and_then(|data| data.valid.as_deref());
+        .iter()
+        .flat_map(|data| data.separate().each());
     sweep
         .dataset
         .into_iter()
-        .chain(valid.and_then(parse_version))
+        .chain(separate.filter_map(|(_, text)| parse_version(text)))
 }
 
 #[cfg(test)]

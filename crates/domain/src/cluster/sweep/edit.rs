@@ -119,11 +119,13 @@ pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<Planne
         search.start.splice(..0, next_points);
     }
 
+    let changes_trials =
+        spec.search != sweep.spec.search || spec.train.seeds != sweep.spec.train.seeds;
     Ok(PlannedEdit {
         before: Digest::of(sweep.spec_text.as_bytes()),
         spec: spec.canonical(),
         changes,
-        reopens: sweep.state.is_terminal() && spec.search != sweep.spec.search,
+        reopens: sweep.state.is_terminal() && changes_trials,
     })
 }
 

@@ -1,4 +1,4 @@
-//! Continues an ended sweep with an edited search: other ranges, more trials, or `search.confirm`.
+//! Continues an ended sweep with an edited search: other ranges, more trials, or more seeds.
 
 use crate::cluster::{Cluster, Outcome, Sweep, SweepState};
 use crate::id::{Digest, SweepId, WallMs};
@@ -24,7 +24,13 @@ impl Cluster {
             problem: error.to_string(),
         })?;
         let refused = |problem: String| Err(Refusal::NotExtended { problem });
+        let changes_seeds = sweep.spec.train.seeds != spec.train.seeds;
         let (Some(old), Some(new)) = (&sweep.spec.search, &spec.search) else {
+            if changes_seeds {
+                sweep.apply_edited_spec(spec, index);
+                sweep.reopen_for_repeats(at);
+                return Ok(vec![Effect::SweepExtended { sweep: id }]);
+            }
             return refused("it is a single trial and has no search".to_owned());
         };
 
@@ -41,7 +47,7 @@ impl Cluster {
         }
 
         let changes_search = changes_which_trials_run(old, new);
-        let changes_confirm = old.confirm != new.confirm;
+        let changes_repeats = changes_seeds || old.confirm != new.confirm;
         let forgives_failures = old.limit.failed() == new.limit.failed();
 
         // Work on a copy of the sweep, so that a refused change has no effect.
@@ -55,7 +61,7 @@ impl Cluster {
             continued.reopen_for_repeats(at);
         }
 
-        if !changes_confirm && continued.trials_left() == 0 && !continued.has_open_trials() {
+        if !changes_repeats && continued.trials_left() == 0 && !continued.has_open_trials() {
             return refused(format!(
                 "it has ended after {sampled} trials, and this change adds none: also set search.limit.trials to more than {sampled}"
             ));
@@ -73,7 +79,7 @@ fn changes_which_trials_run(old: &SearchSpec, new: &SearchSpec) -> bool {
 }
 
 impl Sweep {
-    /// Reopens the sweep only so that `search.confirm` can rerun the best trials with other seeds.
+    /// Reopens the sweep only so that its best trials can run again with other seeds.
     /// The search does not resume, even if it was cancelled or reached `stop_at` before its last
     /// trial.
     fn reopen_for_repeats(&mut self, at: WallMs) {

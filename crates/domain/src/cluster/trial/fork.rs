@@ -197,7 +197,8 @@ mod tests {
         values.extend([0.1, 0.25].map(Value::Real));
         values.extend([false, true].map(Value::Bool));
         let schema = crate::spec::json_schema(crate::spec::FileKind::Sweep);
-        let names = &schema["else"]["else"]["properties"]["search"]["properties"]["parameters"]["propertyNames"];
+        let search = &schema["else"]["else"]["else"]["properties"]["search"];
+        let names = &search["properties"]["parameters"]["propertyNames"];
         let names = names["pattern"].as_str().unwrap();
         let names = names
             .trim_start_matches("^(")

@@ -108,6 +108,7 @@ pub fn spec(sweep: &Sweep, trial: &Trial) -> Option<Spec> {
         sweep.last_target().max(trial.target_epoch)
     };
     let early_end = (last_epoch < spec.budget()).then_some(last_epoch);
+    spec.train.seeds = None;
     let Some(search) = &mut spec.search else {
         return Some(spec);
     };

@@ -329,7 +329,7 @@ impl Leader {
             if !has_other_machine {
                 // A job has no other trials that could show that its GPU is bad, so its first
                 // failure is always tried on another GPU.
-                let is_first_of_job = sweep.spec.search.is_none() && earlier.is_empty();
+                let is_first_of_job = !sweep.spec.has_several_trials() && earlier.is_empty();
                 return has_other_gpu
                     && (is_first_of_job || self.is_gpu_suspect(cluster, id, &incident));
             }

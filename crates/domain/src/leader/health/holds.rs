@@ -291,7 +291,7 @@ impl Leader {
     /// The sites that a job's only trial must avoid; empty for a search. Jobs of one queue with the
     /// same excluded sites fit the same slots.
     pub(in crate::leader) fn sites_excluded_by_job(&self, sweep: &Sweep) -> Vec<ExcludedSite> {
-        if sweep.spec.search.is_some() {
+        if sweep.spec.has_several_trials() {
             return Vec::new();
         }
         self.blocking_incidents(sweep.id_of(0))

@@ -43,7 +43,7 @@ pub(in crate::leader) fn decide_idle(
     let is_regular = |number: &u32| !speculative.contains(number);
     let has_waiting = sweep.waiting().iter().any(is_regular);
     let needs_slots = has_waiting || sweep.trials_left() > 0 || sweep.next_move().is_some();
-    let others_run = sweep.running().iter().any(is_regular) && !sweep.is_confirming();
+    let others_run = sweep.running().iter().any(is_regular) && !sweep.is_repeating();
     let has_idle_slots = is_alone && !needs_slots && others_run;
 
     if !has_idle_slots && speculative.iter().any(is_active) {

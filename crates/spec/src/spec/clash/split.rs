@@ -8,6 +8,11 @@ pub(super) fn find(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
     const BY: &str = "data.split.by";
     let mut push = |paths: &[&'static str], message: String| found.push(Clash::new(paths, message));
     let split = &data.split;
+    if split.test > 0.0 && data.test.is_some() {
+        let message =
+            "cannot be combined with data.test, which has the test rows; remove one of the two";
+        push(&["data.split.test", "data.test"], message.into());
+    }
     if split.by == SplitBy::None {
         if task == Task::LanguageModel {
             let message = "none is not supported for language models; remove it";

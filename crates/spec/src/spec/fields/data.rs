@@ -51,6 +51,12 @@ pub(in super::super) const FIELDS: &[Field] = &[
         accessors!(data?.valid),
     ),
     Field::new(
+        "data.test",
+        FieldType::Text,
+        "separate test data, given like data.valid. The winner is scored on it, and it decides nothing",
+        accessors!(data?.test),
+    ),
+    Field::new(
         "data.label",
         FieldType::Text,
         "column to predict; required for classification and regression",

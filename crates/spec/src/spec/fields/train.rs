@@ -184,6 +184,12 @@ pub(in super::super) const TRAIN: &[Field] = &[
     )
     .searchable(),
     Field::new(
+        "train.seeds",
+        FieldType::int(1, 100),
+        "train the spec with this many seeds, for bonfire compare. After a search, its winner gets this many new seeds, which never change the winner",
+        accessors!(train.seeds),
+    ),
+    Field::new(
         "train.trees_version",
         FieldType::int(1, 2),
         "how trees read columns. New sweeps get 2; with 1, trees get the inputs of a network",

@@ -3,7 +3,6 @@
 use super::super::defaults::POPULATION;
 use super::super::external;
 use super::super::field;
-use super::super::fixed::find_mut;
 use super::super::problem::Pos;
 use super::super::tree::{Content, Node, Scalar};
 use super::set;
@@ -25,7 +24,9 @@ pub(super) fn adapt(root: &mut Node, old_kind: &str) {
         return;
     };
 
-    let scheduler = find_mut(root, &["search", "scheduler"]).map(|node| &mut node.content);
+    let scheduler = root
+        .find_mut(&["search", "scheduler"])
+        .map(|node| &mut node.content);
     let Some(Content::Map(entries)) = scheduler else {
         return;
     };

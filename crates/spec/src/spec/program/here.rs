@@ -197,9 +197,12 @@ pub(in super::super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
         }
     }
 
-    if let Some(search) = &spec.search
-        && let Some((path, why)) =
-            program.why_only_one_trial(search.scheduler.population().is_some())
+    let has_forks = spec
+        .search
+        .iter()
+        .any(|search| search.scheduler.population().is_some());
+    if spec.has_several_trials()
+        && let Some((path, why)) = program.why_only_one_trial(has_forks)
     {
         match spec.grid_tasks() {
             Some(all) => tasks::check_folders(root, program, &all, sink),

@@ -19,7 +19,9 @@ const TASKS_MAX: u32 = 100_000;
 pub(super) fn of_grid(spec: &Spec) -> Option<Vec<Assignment>> {
     let search = spec.search.as_ref()?;
     // Repeats and forks have the parameters of other trials.
-    let has_copies = search.confirm.is_some() || search.scheduler.population().is_some();
+    let has_copies = search.confirm.is_some()
+        || spec.train.seeds.is_some()
+        || search.scheduler.population().is_some();
     if search.sampler != SamplerKind::Grid || has_copies {
         return None;
     }

@@ -3,7 +3,7 @@
 use super::{TABLE, check_rows, column, columns, spec_of};
 use crate::dataset::Column;
 use crate::spec::ColumnKind;
-use crate::validate::{Rows, complete, validate_validation_rows};
+use crate::validate::{Rows, complete, validate_separate_rows};
 
 #[track_caller]
 fn check_split(split: &str, change: impl Fn(&mut Vec<Column>), expected: &[&str]) {
@@ -120,7 +120,7 @@ fn check_valid(change: impl Fn(&mut Vec<Column>), expected: &[&str]) {
     let data =
         "data: { dataset: d, valid: v, label: class, features: [age, town], missing: error }";
     let spec = complete(&spec_of(&format!("{TABLE}{data}")), &columns(), 90);
-    let found = validate_validation_rows(&spec, &columns(), &valid, Rows::All(9));
+    let found = validate_separate_rows("data.valid", &spec, &columns(), &valid, Rows::All(9));
     let found = found.err().unwrap_or_default();
     let found: Vec<String> = found.iter().map(ToString::to_string).collect();
     assert_eq!(found, expected);
@@ -134,7 +134,7 @@ fn validation_rows_need_no_values_in_a_column() {
     let mut valid = columns();
     valid[0].nulls = 9;
     valid[0].mean = None;
-    let found = validate_validation_rows(&spec, &columns(), &valid, Rows::All(9));
+    let found = validate_separate_rows("data.valid", &spec, &columns(), &valid, Rows::All(9));
     assert_eq!(found, Ok(()));
 }
 
@@ -156,7 +156,7 @@ fn check_classes(rows: u64, missing: &str, classes: &[(&str, u64)], expected: &[
     let dataset = with_classes(&[("a", rows), ("b", 1)]);
     let mut valid = with_classes(classes);
     valid[0].nulls = 2;
-    let found = validate_validation_rows(&spec, &dataset, &valid, Rows::All(9));
+    let found = validate_separate_rows("data.valid", &spec, &dataset, &valid, Rows::All(9));
     let found = found.err().unwrap_or_default();
     let found: Vec<String> = found.iter().map(ToString::to_string).collect();
     assert_eq!(found, expected, "{classes:?}");
@@ -231,7 +231,7 @@ fn validation_rows_need_the_columns_for_a_join() {
     let data = "data: { dataset: d, valid: v, label: class, features: [height], join: [f], entity: town, time: age }";
     let spec = complete(&spec_of(&format!("{TABLE}{data}")), &columns(), 90);
     let check = |valid: &[Column], expected: &[&str]| {
-        let found = validate_validation_rows(&spec, &columns(), valid, Rows::All(9));
+        let found = validate_separate_rows("data.valid", &spec, &columns(), valid, Rows::All(9));
         let found = found.err().unwrap_or_default();
         let found: Vec<String> = found.iter().map(ToString::to_string).collect();
         assert_eq!(found, expected);

@@ -35,7 +35,15 @@ fn digits(dir: &Path, spec: &Spec) -> LocalData {
     let (dataset, ..) = imported.unwrap();
     let preparation = Preparation::of(spec, dataset.version).unwrap();
     let blob = |digest: &Digest| files.join(digest.hex());
-    let manifest = prepare(&dataset, None, &preparation, &blob, &out, &mut |_| true).unwrap();
+    let manifest = prepare(
+        &dataset,
+        Default::default(),
+        &preparation,
+        &blob,
+        &out,
+        &mut |_| true,
+    )
+    .unwrap();
     let local = |file: &DatasetFile| LocalBlob {
         blob: file.blob,
         path: out.join(file.blob.digest.hex()),
