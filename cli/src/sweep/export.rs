@@ -63,7 +63,14 @@ async fn table(global: &Global, args: &ExportSweep, format: TableFormat) -> Outc
         }
         if args.settings {
             // A setting that another sweep searches gets the column of that parameter.
-            for (path, value) in fixed_settings(&documents::spec(&link.fleet, &name).await?) {
+            let spec = documents::spec(&link.fleet, &name).await?;
+            let mut settings = fixed_settings(&spec);
+            if let Some(program) = &spec.program {
+                let variables = program.env.iter();
+                let written = variables.filter(|(name, _)| !program.env_names.contains(name));
+                settings.extend(written.map(|(name, value)| (format!("env.{name}"), json!(value))));
+            }
+            for (path, value) in settings {
                 let title = qualified("settings", &path, |title| is_column(&own, title));
                 own.push((title, vec![cell(&value); rows]));
             }

@@ -182,6 +182,8 @@ def test_a_registered_model_serves_the_answers_of_predict(here):
     rows = [row | {"tokens": 12} for row in chats(7, 2)]
     expected = [row["prediction"] for row in here.json("predict", "chat", "valid.jsonl", "--tokens=12")["predictions"]]
     alone = here.json("generate", "chat", "whale")
+    (here.path / "one.jsonl").write_text(json.dumps({"messages": [{"role": "user", "content": "whale"}]}))
+    assert [row["prediction"] for row in here.json("predict", "chat", "one.jsonl")["predictions"]] == [alone["text"]]
 
     with here.served("chat") as address:
         found = post(address, {"rows": [*rows, {"prompt": "whale", "tokens": 2}]})["predictions"]

@@ -157,6 +157,20 @@ def test_a_repeat_that_trains_on_does_not_measure_its_old_or_its_new_winner(here
     assert len(seeds) == 2 and here.show(f"{name}/3")["seed"] not in seeds
 
 
+def test_each_seed_has_the_patience_of_the_spec(here):
+    objective = {"metric": "valid.accuracy"}
+    search = {"objective": objective, "scheduler": {"kind": "plateau", "patience": 1}}
+    here.write(search=search, train={"epochs": 30}, optimizer={"lr": 0.002})
+    sweep = here.json("run", "s.yaml", "--set=train.seeds=3")
+    [row] = here.json("compare", "last")["rows"]
+    assert len(sweep["trials"]) == 3 and all(trial["epochs"] < 30 for trial in sweep["trials"])
+    for seed, value in row["results"]["valid.accuracy"]["values"]:
+        assert here.json("run", "s.yaml", f"--set=train.seed={seed}")["best"]["value"] == value
+
+    here.write(search={"objective": objective | {"stop_at": 0.5}})
+    assert "only the first seed" in here.refusal("run", "s.yaml", "--set=train.seeds=2")
+
+
 def test_without_a_search_the_first_seed_is_the_best_also_if_another_is_luckier(here):
     here.write(search={"objective": {"metric": "valid.loss"}})
     sweep = here.json("run", "s.yaml", "--set=train.seeds=6")
@@ -251,6 +265,9 @@ def test_a_script_in_another_folder_gets_its_seeds_and_counts_at_its_best_epoch(
         noise = np.array(values(row, "val_loss")) - 1
         assert len(set(noise)) == 4
         assert values(row, "test_loss") == pytest.approx(1 + 2 * noise - 2)
+
+    here.run("sweep", "export", *(row["sweep"] for row in comparison["rows"]), "trials.csv", "--settings")
+    assert list(pd.read_csv(here.path / "trials.csv")["env.NORM"]) == ["batch"] * 6 + ["layer"] * 6
 
     (here.path / "code/train.py").write_text("print('val_loss=1')")
     without_seed = json.dumps([sys.executable, "train.py", "{rate}"])

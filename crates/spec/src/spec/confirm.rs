@@ -34,7 +34,7 @@ impl Spec {
     /// The number of repeats that the winner gets for `train.seeds`. The value that has won a
     /// search is too good to count, so such a winner needs all seeds anew.
     pub fn repeats_of_winner(&self) -> u32 {
-        let counted = u32::from(self.search.is_none());
+        let counted = u32::from(!self.compares_trials());
         self.train
             .seeds
             .map_or(0, |seeds| seeds.saturating_sub(counted))
@@ -79,6 +79,8 @@ pub(super) fn unsupported_seeds(spec: &Spec) -> Option<&'static str> {
         Some(
             "repeats a single winner, so it needs a single objective; remove it, or use search.objective",
         )
+    } else if spec.objective.stop_at.is_some() && !spec.compares_trials() {
+        Some("cannot be combined with stop_at, which would end only the first seed; remove one")
     } else if spec.continuation.checkpoint.is_some() {
         Some("cannot repeat a training that continues a checkpoint; remove it")
     } else {

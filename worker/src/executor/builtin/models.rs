@@ -97,8 +97,10 @@ impl Models {
 
         // A large model starts with all threads, except under a memory limit. There the first step
         // must show how much memory is left for more threads.
-        let is_large = |model: &Model| model.trainer.parameters() as u64 >= LARGE_MODEL_PARAMETERS;
-        if models.iter().any(is_large) && spec.resources.memory.is_none() {
+        let has_many = |model: &Model| model.trainer.parameters() as u64 >= LARGE_MODEL_PARAMETERS;
+        // The adapters of a decoder are small, but each step computes all its layers.
+        let is_large = models.iter().any(has_many) || spec.model.decoder().is_some();
+        if is_large && spec.resources.memory.is_none() {
             threads.start_with_all_cores();
         }
 

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use bonfire_spec::json::replace_non_finite;
+use bonfire_spec::spec::language_model::{MESSAGES, PROMPT};
 use serde_json::{Map, Value};
 
 /// Maximum size in bytes of a document that is a single object. Arrays and lines are read as a
@@ -79,8 +80,9 @@ pub(super) fn is_table(object: &Map<String, Value>) -> bool {
     let has = |key: &str| object.contains_key(key);
     let has_objects = |value: &Value| value.get(0).is_some_and(Value::is_object);
     let is_column = |value: &Value| value.get("0").is_some();
+    let is_chat = has(MESSAGES) || has(PROMPT);
     (object.get("data").is_some_and(Value::is_array) && (has("columns") || has("schema")))
-        || (object.len() == 1 && object.values().all(has_objects))
+        || (object.len() == 1 && !is_chat && object.values().all(has_objects))
         || (!object.is_empty() && object.values().all(is_column))
 }
 

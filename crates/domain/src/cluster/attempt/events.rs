@@ -7,11 +7,34 @@ use bonfire_search::Verdict;
 
 use crate::cluster::trial::metrics::Metrics;
 use crate::cluster::trial::{Observation, StopRequest};
-use crate::cluster::{Cluster, EventTiming, Outcome};
+use crate::cluster::{Cluster, EventTiming, Outcome, Sweep};
 use crate::id::{AttemptId, Digest, TrialId, WallMs, WorkerId};
 use crate::messages::effect::{Effect, Refusal};
 use crate::messages::order::{Order, WorkerEvent};
 use crate::model::checkpoint::{Checkpoint, decide_retention};
+
+impl Sweep {
+    /// Stops a trial if the verdict says so.
+    fn follow_verdict(&mut self, number: u32, verdict: Verdict) -> Option<Effect> {
+        let (reason, has_converged) = match verdict {
+            Verdict::Stop { reason } => (reason.to_string(), false),
+            Verdict::Finish { reason } => (reason.to_string(), true),
+            Verdict::Continue | Verdict::Pause => return None,
+        };
+        let trial = self.live_mut(number).ok()?;
+        if !matches!(trial.stop_request, None | Some(StopRequest::Yield)) {
+            return None;
+        }
+
+        trial.reason = Some(reason.as_str().into());
+        let stop_request = if has_converged {
+            StopRequest::Converge { reason }
+        } else {
+            StopRequest::Prune { reason }
+        };
+        self.stop_attempt(number, stop_request)
+    }
+}
 
 impl Cluster {
     /// Applies a worker's event if the event is next in order (see `event_order.rs`). Without that
@@ -189,7 +212,8 @@ impl Cluster {
         let (event, best_candidate) = sweep.record(id.number, observation, metrics);
         sweep.check_first_value(id.number);
         if sweep.repeat(id.number).is_some() {
-            return vec![];
+            let verdict = sweep.verdict_on_repeat(id.number);
+            return Vec::from_iter(sweep.follow_verdict(id.number, verdict));
         }
 
         // If the values are results on instances (folds or seeds), only their mean counts. The
@@ -215,25 +239,7 @@ impl Cluster {
             });
         }
 
-        let (reason, has_converged) = match verdict {
-            Verdict::Stop { reason } => (Some(reason.to_string()), false),
-            Verdict::Finish { reason } => (Some(reason.to_string()), true),
-            Verdict::Continue | Verdict::Pause => (None, false),
-        };
-
-        if let Some(reason) = reason
-            && let Ok(trial) = sweep.live_mut(id.number)
-            && matches!(trial.stop_request, None | Some(StopRequest::Yield))
-        {
-            trial.reason = Some(reason.as_str().into());
-            let stop_request = if has_converged {
-                StopRequest::Converge { reason }
-            } else {
-                StopRequest::Prune { reason }
-            };
-            effects.extend(sweep.stop_attempt(id.number, stop_request));
-        }
-
+        effects.extend(sweep.follow_verdict(id.number, verdict));
         if let Some(value) = best_candidate {
             effects.extend(self.stop_if_reached(id, value, at));
         }

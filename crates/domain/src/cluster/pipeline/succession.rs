@@ -412,7 +412,9 @@ impl Cluster {
             if sweep.is_paused_in_place(trial.number) {
                 // Only `trial resume` says that the copy on a lost worker has ended.
                 resumed.extend((!stranded.contains(&trial.number)).then_some(trial.number));
-            } else if needs_all && sweep.is_stopped(&trial) && trial.value.is_none() {
+            } else if (needs_all && sweep.is_stopped(&trial) && trial.value.is_none())
+                || (trial.state == TrialState::Cancelled && sweep.is_measuring(trial.number))
+            {
                 resumed.push(trial.number);
             } else if trial.state == TrialState::Pending {
                 waiting.push(trial.number);

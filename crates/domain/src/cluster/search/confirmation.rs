@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_search::{Ending, Event, Parameter, Range, Value};
+use bonfire_search::{Ending, Event, Parameter, Range, SchedulerKind, Value, Verdict};
 
 use crate::cluster::{
     Cluster, Outcome, Ranking, Sweep, SweepState, Trial, TrialMetrics, TrialState,
@@ -92,7 +92,7 @@ impl Sweep {
             return Vec::new();
         };
         let repeats = self.measuring_repeats(best);
-        let own = (self.spec.search.is_none() || repeats.is_empty()).then(|| {
+        let own = (!self.spec.compares_trials() || repeats.is_empty()).then(|| {
             let searched = self
                 .trial(best)
                 .and_then(|trial| trial.parameters.get(self.spec.seed_parameter())?.as_f64());
@@ -132,6 +132,31 @@ impl Sweep {
         let unused = seeds.filter(|seed| Some(*seed) != self.own_seed(of));
         let wanted = unused.take(self.spec.repeats_of_winner() as usize);
         wanted.map(of_seed).collect()
+    }
+
+    /// Whether a trial is a repeat for `train.seeds`, of the winner or of an earlier one.
+    pub(in crate::cluster) fn is_measuring(&self, number: u32) -> bool {
+        let rounds = self.spec.confirm().map_or(0, |confirm| confirm.seeds) as usize;
+        let is_new = |repeat: Repeat| (0..rounds).all(|round| self.seed_of(round) != repeat.seed);
+        self.spec.train.seeds.is_some() && self.repeat(number).is_some_and(is_new)
+    }
+
+    /// Patience is part of how a trial trains, so the repeats that measure it have it too, unless
+    /// they follow the stages of a longer training. No other scheduler stops a repeat.
+    pub(in crate::cluster) fn verdict_on_repeat(&self, number: u32) -> Verdict {
+        let kind = self.scheduler.kind();
+        if matches!(kind, SchedulerKind::Plateau { .. })
+            && self.is_measuring(number)
+            && self.own_epochs(number).is_none()
+            && let Some(trial) = self.trial(number)
+            && trial.target_epoch <= self.last_target()
+            && let Ok(mut own) = self.spec.new_scheduler(kind, self.scheduler.budget())
+        {
+            let evaluations = trial.observations.iter();
+            let verdicts = evaluations.map(|one| own.observe(&self.event_of(number, one)));
+            return verdicts.fold(Verdict::Continue, |_, last| last);
+        }
+        Verdict::Continue
     }
 
     fn repeats_of_winner(&self) -> Option<Command> {

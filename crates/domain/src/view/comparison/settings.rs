@@ -82,6 +82,7 @@ pub(super) fn differing(sweeps: &[Compared<'_>], specs: &[Spec]) -> Vec<Settings
         let differs = |(path, value): &(&String, &Value)| {
             all.iter().any(|other| match other.get(*path) {
                 Some(other) => other != *value,
+                None if path.starts_with("search.scheduler.") => *value != "none",
                 None if path.starts_with("search.") => other.contains_key("search.sampler.kind"),
                 None => other.get("model.kind") == own.get("model.kind") || *path == "model.kind",
             })

@@ -107,7 +107,7 @@ pub(super) fn notes(
 
     if sweeps
         .iter()
-        .any(|compared| compared.sweep.spec.search.is_some())
+        .any(|compared| compared.sweep.spec.compares_trials())
     {
         notes.push("This compares the winners that these searches have found. Other searches may find other winners.".to_owned());
     }
@@ -128,7 +128,7 @@ fn about_rows(metric: &str, sweeps: &[Compared<'_>]) -> Option<String> {
     } else if is_of_validation(metric) {
         format!(
             "{metric} is measured on the validation rows, which have chosen the best epochs and winners, so it is too good. \
-             For untouched rows, give each sweep data.test or data.split.test."
+             The rows of data.test or data.split.test are untouched."
         )
     } else {
         return None;
@@ -204,7 +204,7 @@ fn gap(compared: &Compared<'_>, row: &ComparedRow, metrics: &[String]) -> Option
         }
         0 => format!("{name} has no {metric}."),
         seeds => format!(
-            "Only {seeds} of the {wanted} seeds of {name} have a {metric}. If the others have failed, its mean is too good."
+            "Only {seeds} of the {wanted} seeds of {name} have a {metric}. If the others have failed, its mean is too good: see bonfire trial list {name}."
         ),
     })
 }
