@@ -6,7 +6,7 @@ use clap::Command;
 pub(super) type Groups = [(&'static str, &'static str)];
 
 pub(super) const MAIN: &Groups = &[
-    ("Start here", "init run sweep trial open"),
+    ("Start here", "init run sweep trial compare open"),
     (
         "Run a fleet",
         "up coordinator worker top queue fleet token gc",

@@ -1,6 +1,6 @@
 //! Flags of the `sweep` commands.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
 
@@ -269,11 +269,13 @@ pub enum SplitPart {
 
 #[derive(Clone, Debug, Args)]
 pub struct ExportSweep {
-    /// Names of sweeps, unique prefixes of them, or `last`
-    #[arg(required = true, value_name = "SWEEP")]
-    pub sweeps: Vec<String>,
-    /// Output file: .csv, .parquet or .json; for tensorboard, a folder
-    pub file: PathBuf,
+    /// Name of the sweep, a unique prefix of it, or `last`
+    sweep: String,
+    /// Any further sweeps, and last the output file: .csv, .parquet or .json; for tensorboard, a
+    /// folder
+    // Options could not stand between a list of sweeps and a separate argument for the file.
+    #[arg(required = true, value_name = "SWEEP|FILE")]
+    rest: Vec<PathBuf>,
     /// File format [default: from the extension]
     #[arg(long, value_enum)]
     pub format: Option<ExportFormat>,
@@ -289,6 +291,18 @@ pub struct ExportSweep {
     /// CSV: do not put ' before texts that a spreadsheet would compute as formulas
     #[arg(long)]
     pub keep_formulas: bool,
+}
+
+impl ExportSweep {
+    pub fn sweeps(&self) -> Vec<String> {
+        let further = self.rest[..self.rest.len() - 1].iter();
+        let further = further.map(|name| name.display().to_string());
+        std::iter::once(self.sweep.clone()).chain(further).collect()
+    }
+
+    pub fn file(&self) -> &Path {
+        &self.rest[self.rest.len() - 1]
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

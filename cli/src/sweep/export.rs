@@ -30,17 +30,19 @@ enum Format {
 }
 
 pub async fn sweep(global: &Global, args: &ExportSweep) -> Outcome {
-    let only_sweep = |flag: &str| match &args.sweeps[..] {
+    let sweeps = args.sweeps();
+    let only_sweep = |flag: &str| match &sweeps[..] {
         [only] => Ok(only),
         _ => Err(Error::invalid(format!("{flag} is for one sweep at a time"))),
     };
     if let Some(part) = args.rows {
         return split_rows::export(global, only_sweep("--rows")?, part, args).await;
     }
-    match choose_format(&args.file, args.format)? {
+    match choose_format(args.file(), args.format)? {
         Format::Table(format) => table(global, args, format).await,
         Format::Tensorboard => {
-            tensorboard::export_sweep(global, only_sweep("--format tensorboard")?, &args.file).await
+            tensorboard::export_sweep(global, only_sweep("--format tensorboard")?, args.file())
+                .await
         }
     }
 }
@@ -49,7 +51,8 @@ async fn table(global: &Global, args: &ExportSweep, format: TableFormat) -> Outc
     let link = Link::open(global, IfMissing::Fail).await?;
     let mut names = Vec::new();
     let mut columns = Table::new();
-    for selector in &args.sweeps {
+    let sweeps = args.sweeps();
+    for selector in &sweeps {
         let (name, mut own) = if args.curves {
             curves(&link, selector).await?
         } else {
@@ -57,7 +60,7 @@ async fn table(global: &Global, args: &ExportSweep, format: TableFormat) -> Outc
             (document.sweep.clone(), self::columns(&document, &finals))
         };
         let rows = own[0].1.len();
-        if args.sweeps.len() > 1 {
+        if sweeps.len() > 1 {
             let title = qualified("trial", "sweep", |title| is_column(&own, title));
             own.insert(0, (title, vec![Cell::Text(name.clone()); rows]));
         }
@@ -85,12 +88,12 @@ async fn table(global: &Global, args: &ExportSweep, format: TableFormat) -> Outc
     drop(link);
     let mut formulas = Formulas::new(format == TableFormat::Csv && !args.keep_formulas, true);
     formulas.check(&mut columns);
-    write_table(&args.file, &columns, format)?;
+    write_table(args.file(), &columns, format)?;
     let escaped =
         |found| format!("{found}, so each begins with ' now; --keep-formulas turns that off");
     notices(formulas.found().map(escaped).as_slice());
     let rows = columns[0].1.len() as u64;
-    let file = args.file.display().to_string();
+    let file = args.file().display().to_string();
     let document = json!({ "sweep": name, "file": file, format!("{unit}s"): rows });
     print_result(&document, || {
         format!("{} of {name} written to {file}", text::count(rows, unit))

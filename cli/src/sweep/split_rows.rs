@@ -49,7 +49,7 @@ pub(super) async fn export(
                 .await?
         }
     };
-    let writer = TableWriter::create(&args.file)?;
+    let writer = TableWriter::create(args.file())?;
     let (folder, _lock) = link.scratch()?;
     let parts = if separate.is_some() {
         files::fetch(&link, &dataset, folder.path()).await?;
@@ -63,7 +63,7 @@ pub(super) async fn export(
     drop(link);
 
     // These rows are for other programs, so their texts stay as they are.
-    let mut formulas = Formulas::of_file(Some(&args.file), false);
+    let mut formulas = Formulas::of_file(Some(args.file()), false);
     let mut first = 0;
     files::write_edited_rows(&dataset, folder.path(), writer, |block| {
         let rows = block.first().map_or(0, |(_, cells)| cells.len());
@@ -83,7 +83,7 @@ pub(super) async fn export(
         )]);
     }
     let rows = parts.iter().filter(|part| **part == wanted).count() as u64;
-    let file = args.file.display().to_string();
+    let file = args.file().display().to_string();
     print_result(
         &json!({ "sweep": name, "file": file, "rows": rows }),
         || format!("{} of {name} written to {file}", text::count(rows, "row")),

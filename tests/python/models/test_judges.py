@@ -170,8 +170,10 @@ def test_a_language_model_continues_texts_as_its_exports_do(new_case, pytorch, k
         following = [row[len(prompt) - 1, : outside.PAD].argmax() for row, prompt in zip(logits, prompts, strict=True)]
         assert found == [bytes([byte]).decode(errors="replace") for byte in following]
 
-    for arguments in [("evaluate", trial, case.new), ("model", "register", trial, case.name)]:
-        check_refusal(case, *arguments)
+    check_refusal(case, "evaluate", trial, case.new)
+    case.text("model", "register", trial, case.name)
+    registered = case.json("predict", case.name, case.new, "--bytes", "1")["predictions"]
+    assert [row["prediction"] for row in registered] == found
     tokens = outside.padded(prompts, 16)
     (logits,) = onnxruntime.InferenceSession(export(case, trial, "onnx", "--best")[0]).run(None, {"text": tokens})
     check(logits)

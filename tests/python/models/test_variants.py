@@ -160,12 +160,13 @@ def test_a_repeat_that_trains_on_does_not_measure_its_old_or_its_new_winner(here
 def test_each_seed_has_the_patience_of_the_spec(here):
     objective = {"metric": "valid.accuracy"}
     search = {"objective": objective, "scheduler": {"kind": "plateau", "patience": 1}}
-    here.write(search=search, train={"epochs": 30}, optimizer={"lr": 0.002})
-    sweep = here.json("run", "s.yaml", "--set=train.seeds=3")
-    [row] = here.json("compare", "last")["rows"]
-    assert len(sweep["trials"]) == 3 and all(trial["epochs"] < 30 for trial in sweep["trials"])
-    for seed, value in row["results"]["valid.accuracy"]["values"]:
-        assert here.json("run", "s.yaml", f"--set=train.seed={seed}")["best"]["value"] == value
+    here.write(search=search, train={"epochs": 5000}, schedule={"kind": "constant", "warmup": 0})
+    trials = here.json("run", "s.yaml", "--set=train.seeds=3", "--set=train.seed=1")["trials"]
+    assert len(trials) == 3 and here.json("compare", "last")["rows"][0]["results"]["valid.accuracy"]["seeds"] == 3
+    # The reason has the best value and the epoch of the verdict. A trial goes on until that verdict reaches it.
+    for trial in trials:
+        [alone] = here.json("run", "s.yaml", f"--set=train.seed={trial.get('seed', 1)}")["trials"]
+        assert "has converged" in trial["reason"] and trial["reason"] == alone["reason"]
 
     here.write(search={"objective": objective | {"stop_at": 0.5}})
     assert "only the first seed" in here.refusal("run", "s.yaml", "--set=train.seeds=2")

@@ -71,7 +71,7 @@ COMMANDS_OF = {
 # What stands before a flag of another program, or is such a flag.
 FOREIGN = re.compile(
     r"mlflow server| -- python|tensorboard --|tar c? ?--|curl |kubectl |aws s|torchrun's"
-    r"|cargo build --|--features|--nodes|--gpus all|\[--|--lr=|mount --|unshare --|conda run --"
+    r"|cargo build --|--features|--nodes|--gpus all|\[--|--lr=|--seed=|mount --|unshare --|conda run --"
 )
 # Many commands read files, but only these have flags for it.
 READING = "(with init or dataset add: "

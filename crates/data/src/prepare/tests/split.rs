@@ -200,7 +200,7 @@ fn unsuitable_validation_dataset_is_refused() {
     );
     check(
         "m,y\n1,a\n",
-        "valid: column n of the validation dataset is missing or of another kind than in the dataset",
+        "data.valid: column n is missing or of another kind than in the dataset",
     );
     check(
         "n,y\n1,a\n,b\n",

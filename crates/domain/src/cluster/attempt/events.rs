@@ -213,7 +213,10 @@ impl Cluster {
         sweep.check_first_value(id.number);
         if sweep.repeat(id.number).is_some() {
             let verdict = sweep.verdict_on_repeat(id.number);
-            return Vec::from_iter(sweep.follow_verdict(id.number, verdict));
+            return sweep
+                .follow_verdict(id.number, verdict)
+                .into_iter()
+                .collect();
         }
 
         // If the values are results on instances (folds or seeds), only their mean counts. The
