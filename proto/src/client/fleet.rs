@@ -11,7 +11,7 @@ use bonfire_domain::model::worker::WorkerInfo;
 use tonic::{Request, Response, Status};
 
 use super::{
-    AuthorizedChannel, CALL_TIMEOUT, Cause, ClientError, Receiver, ReportReceiver, ReportSender,
+    AuthorizedChannel, CALL_TIMEOUT, ClientError, Receiver, ReportReceiver, ReportSender,
     SessionReceiver, SessionSender,
 };
 use crate::blobs::HttpClient;
@@ -363,21 +363,21 @@ impl Fleet {
     {
         let start = Instant::now();
         let mut attempts = 1;
-        let mut no_leader_error = None;
+        let mut explained_error = None;
         loop {
             match self.call(send()).await {
                 Err(error @ ClientError::Unreachable { .. })
                     if attempts < ATTEMPTS_MIN || start.elapsed() < self.retry_time =>
                 {
-                    no_leader_error = (error.cause() == Some(Cause::NoLeader)).then_some(error);
+                    explained_error = error.cause().is_some().then_some(error);
                     tokio::time::sleep(RETRY_PAUSE).await;
                     attempts += 1;
                 }
-                // A coordinator without a leader reports that cause and then closes the connection.
-                // The next try may only see the closed connection, so the earlier error is
-                // preferred.
-                Err(error @ ClientError::Unreachable { .. }) => {
-                    return Err(no_leader_error.unwrap_or(error));
+                // A coordinator that refuses a call reports the cause and then closes the
+                // connection. The next try may only see the closed connection, so the earlier error
+                // is preferred.
+                Err(error @ ClientError::Unreachable { cause: None, .. }) => {
+                    return Err(explained_error.unwrap_or(error));
                 }
                 result => return result,
             }
