@@ -111,7 +111,8 @@ def test_a_restart_skips_a_finished_stage(fleet, tmp_path, switches, workers):
 
 @pytest.mark.parametrize("switches", ["stages best", "stages loop"])
 def test_a_scheduler_pauses_within_and_between_stages(fleet, tmp_path, switches):
-    search = {"scheduler": {"kind": "asha", "min": 1, "eta": 2, "pause": True}}
+    # With an idle worker, a trial that is never promoted could train ahead, as far as the winner.
+    search = {"scheduler": {"kind": "asha", "min": 1, "eta": 2, "pause": True}, "limit": {"parallel": 1}}
     parameters = SMALL | {"epochs": 4, "lr": [0.02, 1e-3, 1e-4, 1e-5]}
     first = fleet.submit(program(switches), parameters, search=search, train={"epochs": 4})
     fleet.ended(first)

@@ -246,7 +246,7 @@ def test_a_script_that_does_not_flush_its_values_gets_a_warning(tmp_path, noise,
     (tmp_path / "train.py").write_text(f"""import sys, time
 output = open(1, "w", buffering=4096)
 for epoch, loss in enumerate([3, 1, 2, 4, 5], 1):
-    time.sleep(0.6)
+    time.sleep(2)  # without the hook, a busy machine misses a save that is replaced within a second
     print("trained", file=output, flush={flushes})
     print("." * {noise} + f"\\nEpoch {{epoch}} loss {{int(sys.argv[1]) * loss}}", file=output)
     open("last.pt", "w").write(str(epoch))
