@@ -4,6 +4,7 @@ pub mod artifact;
 pub mod ask;
 mod attach;
 pub mod audit;
+mod downloads;
 mod placement;
 pub mod provenance;
 mod repeat;

@@ -4,6 +4,7 @@
 //! Field names do not change once they are released.
 
 use bonfire_domain::admission::Notices;
+use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::leader::deployment::Status;
 use bonfire_domain::spec::Problem;
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,24 @@ pub struct SourceConsent {
     pub fleet: String,
     /// The source, if it has not changed since the upgrade from a version without consent.
     pub unchanged: Option<Value>,
+}
+
+/// `POST /v1/blobs/bundle`. The response has the bytes of one file after the other. A file that
+/// the coordinator cannot read has zeros, so the client must check each digest.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Bundle {
+    pub files: Vec<BlobRef>,
+}
+
+impl Bundle {
+    pub const FILES_MAX: usize = 1_000;
+    pub const BYTES_MAX: u64 = 16 << 20;
+
+    pub fn is_within_limits(&self) -> bool {
+        let sizes = self.files.iter().map(|file| file.bytes);
+        self.files.len() <= Bundle::FILES_MAX
+            && sizes.fold(0, u64::saturating_add) <= Bundle::BYTES_MAX
+    }
 }
 
 /// The body of an error response. Some errors are sent as plain text instead.

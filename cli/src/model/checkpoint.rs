@@ -28,22 +28,23 @@ pub async fn run(global: &Global, command: &CheckpointCommand) -> Outcome {
 
 async fn list(global: &Global, of: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let trials = if of.contains('/') {
-        vec![of.to_owned()]
+    let sweep = if of.contains('/') {
+        None
     } else {
         match documents::sweep(&link.fleet, of).await {
-            Ok(sweep) => sweep.trials.into_iter().map(|trial| trial.trial).collect(),
-            Err(_) if of == "best" => vec![of.to_owned()],
+            Ok(sweep) => Some(sweep),
+            Err(_) if of == "best" => None,
             Err(failure) => return Err(failure),
         }
     };
-    let mut checkpoints = Vec::new();
-    let mut is_dropped = false;
-    for trial in trials {
-        let trial = documents::trial(&link.fleet, &trial).await?;
-        is_dropped |= trial.row.checkpoints_dropped;
-        checkpoints.extend(trial.checkpoints);
-    }
+    let (checkpoints, rows) = if let Some(sweep) = sweep {
+        let path = format!("{}/checkpoints", documents::sweep_path(&sweep.sweep));
+        (documents::get(&link.fleet, &path).await?, sweep.trials)
+    } else {
+        let trial = documents::trial(&link.fleet, of).await?;
+        (trial.checkpoints, vec![trial.row])
+    };
+    let is_dropped = rows.iter().any(|row| row.checkpoints_dropped);
     print_result(&checkpoints, || {
         if !checkpoints.is_empty() {
             table::checkpoints(&checkpoints)

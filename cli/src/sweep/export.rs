@@ -2,11 +2,13 @@
 //! table, or as event files for TensorBoard.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 use std::path::Path;
 
-use bonfire_client::documents::{self, LastValues};
+use bonfire_client::documents::{self, LastValues, MetricPoint, TrialPoints};
 use bonfire_client::{Error, text};
-use bonfire_data::{Cell, Table, TableFormat, write_table};
+use bonfire_data::{Cell, Table, TableFormat, TableWriter, write_table};
+use bonfire_domain::spec::Spec;
 use bonfire_domain::view::comparison::fixed_settings;
 use bonfire_domain::view::{SweepDocument, TrialRow};
 use serde_json::json;
@@ -18,6 +20,10 @@ use crate::output::errors::Outcome;
 use crate::output::formulas::Formulas;
 use crate::output::progress::Transfer;
 use crate::output::{notices, print_result};
+
+const POINT_COLUMNS: [&str; 6] = ["trial", "key", "step", "epoch", "value", "time"];
+/// Curves are written about so many rows at a time.
+const BLOCK_ROWS: usize = 8_192;
 
 /// The last metrics of each trial.
 type Finals = Vec<BTreeMap<String, f64>>;
@@ -49,55 +55,68 @@ pub async fn sweep(global: &Global, args: &ExportSweep) -> Outcome {
 
 async fn table(global: &Global, args: &ExportSweep, format: TableFormat) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let mut names = Vec::new();
+    let mut documents = Vec::new();
     let mut columns = Table::new();
     let sweeps = args.sweeps();
     for selector in &sweeps {
-        let (name, mut own) = if args.curves {
-            curves(&link, selector).await?
+        let document = documents::sweep(&link.fleet, selector).await?;
+        // For curves, each sweep gets a single row, with what all its points have in common.
+        let mut own = if args.curves {
+            let empty = |name: &str| (name.to_owned(), vec![Cell::Null]);
+            POINT_COLUMNS.map(empty).to_vec()
         } else {
-            let (document, finals) = collect(&link, selector).await?;
-            (document.sweep.clone(), self::columns(&document, &finals))
+            self::columns(&document, &finals(&link, &document).await?)
         };
-        let rows = own[0].1.len();
+        let name = &document.sweep;
         if sweeps.len() > 1 {
             let title = qualified("trial", "sweep", |title| is_column(&own, title));
-            own.insert(0, (title, vec![Cell::Text(name.clone()); rows]));
+            own.insert(0, (title, vec![Cell::Text(name.clone()); own[0].1.len()]));
         }
         if args.settings {
-            // A setting that another sweep searches gets the column of that parameter.
-            let spec = documents::spec(&link.fleet, &name).await?;
-            let mut settings = fixed_settings(&spec);
-            if let Some(program) = &spec.program {
-                let variables = program.env.iter();
-                let written = variables.filter(|(name, _)| !program.env_names.contains(name));
-                settings.extend(written.map(|(name, value)| (format!("env.{name}"), json!(value))));
-            }
-            for (path, value) in settings {
-                let title = qualified("settings", &path, |title| is_column(&own, title));
-                own.push((title, vec![cell(&value); rows]));
-            }
+            add_settings(&mut own, &documents::spec(&link.fleet, name).await?);
         }
         append(&mut columns, own);
-        names.push(name);
+        documents.push(document);
     }
-    let name = names.join(", ");
-    let unit = if args.curves { "point" } else { "trial" };
 
-    // Writing takes a while, in which other commands can use the data directory.
-    drop(link);
     let mut formulas = Formulas::new(format == TableFormat::Csv && !args.keep_formulas, true);
-    formulas.check(&mut columns);
-    write_table(args.file(), &columns, format)?;
+    let (rows, unit) = if args.curves {
+        let writer = TableWriter::open(args.file(), format)?;
+        let written = write_curves(&link, &documents, columns, writer, &mut formulas);
+        (written.await?, "point")
+    } else {
+        // Writing takes a while, in which other commands can use the data directory.
+        drop(link);
+        formulas.check(&mut columns);
+        write_table(args.file(), &columns, format)?;
+        (columns[0].1.len() as u64, "trial")
+    };
+
     let escaped =
         |found| format!("{found}, so each begins with ' now; --keep-formulas turns that off");
     notices(formulas.found().map(escaped).as_slice());
-    let rows = columns[0].1.len() as u64;
+    let names: Vec<&str> = documents.iter().map(|one| one.sweep.as_str()).collect();
+    let name = names.join(", ");
     let file = args.file().display().to_string();
     let document = json!({ "sweep": name, "file": file, format!("{unit}s"): rows });
     print_result(&document, || {
         format!("{} of {name} written to {file}", text::count(rows, unit))
     })
+}
+
+/// A setting that another sweep searches gets the column of that parameter.
+fn add_settings(table: &mut Table, spec: &Spec) {
+    let rows = table[0].1.len();
+    let mut settings = fixed_settings(spec);
+    if let Some(program) = &spec.program {
+        let variables = program.env.iter();
+        let written = variables.filter(|(name, _)| !program.env_names.contains(name));
+        settings.extend(written.map(|(name, value)| (format!("env.{name}"), json!(value))));
+    }
+    for (path, value) in settings {
+        let title = qualified("settings", &path, |title| is_column(table, title));
+        table.push((title, vec![cell(&value); rows]));
+    }
 }
 
 /// Adds rows below those of a table. Columns that only one of the two has are empty in the other.
@@ -142,8 +161,7 @@ fn choose_format(file: &Path, format: Option<ExportFormat>) -> Result<Format, Er
     }
 }
 
-async fn collect(link: &Link, selector: &str) -> Result<(SweepDocument, Finals), Error> {
-    let document = documents::sweep(&link.fleet, selector).await?;
+async fn finals(link: &Link, document: &SweepDocument) -> Result<Finals, Error> {
     let mut transfer = Transfer::new("reading metrics of", "trials");
     let total = document.trials.len() as u64;
     let mut values_by_trial: BTreeMap<String, BTreeMap<String, f64>> = BTreeMap::new();
@@ -161,39 +179,82 @@ async fn collect(link: &Link, selector: &str) -> Result<(SweepDocument, Finals),
     }
     // Leaves out trials that were created in the meantime.
     let trials = document.trials.iter();
-    let finals = trials
-        .map(|trial| values_by_trial.remove(&trial.trial).unwrap_or_default())
-        .collect();
-    Ok((document, finals))
+    let finals = trials.map(|trial| values_by_trial.remove(&trial.trial).unwrap_or_default());
+    Ok(finals.collect())
 }
 
-/// All points of all metrics, one row for each.
-async fn curves(link: &Link, selector: &str) -> Result<(String, Vec<(String, Vec<Cell>)>), Error> {
-    let document = documents::sweep(&link.fleet, selector).await?;
-    let mut transfer = Transfer::new("reading curves of", "trials");
-    let total = document.trials.len() as u64;
-    let mut columns = ["trial", "key", "step", "epoch", "value", "time"]
-        .map(|name| (name.to_owned(), Vec::new()))
-        .to_vec();
-    for (done, trial) in document.trials.iter().enumerate() {
-        let mut points = documents::metrics(&link.fleet, &trial.trial, &[]).await?;
-        while let Some(batch) = points.next().await? {
-            for point in batch {
-                let row = [
-                    Cell::Text(trial.trial.clone()),
-                    Cell::Text(point.key),
-                    i64::try_from(point.step).map_or(Cell::Null, Cell::Int),
-                    Cell::Real(point.epoch),
-                    Cell::Real(point.value.unwrap_or(f64::NAN)),
-                    point.time.map_or(Cell::Null, Cell::Text),
-                ];
-                let cells = columns.iter_mut().zip(row);
-                cells.for_each(|((_, column), cell)| column.push(cell));
-            }
-        }
-        transfer.update(done as u64 + 1, Some(total));
+/// Writes a row for each point of each metric, as the points arrive. Returns their number.
+///
+/// - `common`: the columns, with a row for each sweep.
+async fn write_curves(
+    link: &Link,
+    sweeps: &[SweepDocument],
+    common: Table,
+    mut writer: TableWriter,
+    formulas: &mut Formulas,
+) -> Result<u64, Error> {
+    let first = usize::from(sweeps.len() > 1);
+    let own_columns = first..first + POINT_COLUMNS.len();
+    let mut example = common.clone();
+    let cells = point_cells("", MetricPoint::default());
+    for ((_, column), cell) in example[own_columns.clone()].iter_mut().zip(cells) {
+        column.fill(if cell == Cell::Null {
+            Cell::Text(String::new())
+        } else {
+            cell
+        });
     }
-    Ok((document.sweep, columns))
+    writer.set_types(&example);
+
+    let mut block: Table = common
+        .iter()
+        .map(|(name, _)| (name.clone(), Vec::new()))
+        .collect();
+    let mut write = |block: &mut Table| {
+        let mut full: Table = block
+            .iter_mut()
+            .map(|(name, cells)| (name.clone(), take(cells)))
+            .collect();
+        formulas.check(&mut full);
+        writer.write(&full)
+    };
+    let mut count = 0;
+    for (index, sweep) in sweeps.iter().enumerate() {
+        let mut transfer = Transfer::new("exporting curves", "points");
+        let mut entries = documents::points(&link.fleet, &sweep.sweep).await?;
+        while let Some(TrialPoints { trial, points }) = entries.next_entry().await? {
+            count += points.len() as u64;
+            for point in points {
+                let columns = block[own_columns.clone()].iter_mut();
+                for ((_, column), cell) in columns.zip(point_cells(&trial, point)) {
+                    column.push(cell);
+                }
+            }
+            let rows = block[first].1.len();
+            for ((_, column), (_, cells)) in block.iter_mut().zip(&common) {
+                column.resize(rows, cells[index].clone());
+            }
+            if rows >= BLOCK_ROWS {
+                write(&mut block)?;
+            }
+            transfer.update(count, None);
+        }
+    }
+    write(&mut block)?;
+    writer.finish()?;
+    Ok(count)
+}
+
+/// See [`POINT_COLUMNS`].
+fn point_cells(trial: &str, point: MetricPoint) -> [Cell; 6] {
+    [
+        Cell::Text(trial.to_owned()),
+        Cell::Text(point.key),
+        i64::try_from(point.step).map_or(Cell::Null, Cell::Int),
+        Cell::Real(point.epoch),
+        Cell::Real(point.value.unwrap_or(f64::NAN)),
+        point.time.map_or(Cell::Null, Cell::Text),
+    ]
 }
 
 /// The columns: properties of the trial, parameters and final metrics. A name that is already used

@@ -43,7 +43,12 @@ pub async fn export_trial(global: &Global, args: &ExportTrial) -> Outcome {
     let row = sweep.trials.iter().find(|row| row.trial == name);
     let standing = row.map(|row| standing(&sweep, row)).unwrap_or_default();
     let mut exported = Exported::default();
-    exported.add(&link, trial, standing, &args.folder).await?;
+    let mut run = begin_run(trial, standing);
+    let mut points = documents::metrics(&link.fleet, &name, &[]).await?;
+    while let Some(batch) = points.next().await? {
+        exported.add_points(&mut run, batch);
+    }
+    exported.write(&run, &args.folder, &name)?;
 
     let folder = folder_of(&args.folder, &name).display().to_string();
     let document = json!({
@@ -63,11 +68,19 @@ pub async fn export_sweep(global: &Global, selector: &str, logdir: &Path) -> Out
     let total = sweep.trials.len() as u64;
     let mut exported = Exported::default();
     let mut transfer = Transfer::new("exporting", "trials");
+    let mut trials = documents::trials(&link.fleet, &sweep.sweep).await?;
+    let mut points = documents::points(&link.fleet, &sweep.sweep).await?;
+    let mut entry = points.next_entry().await?;
     for (done, row) in (1..).zip(&sweep.trials) {
-        let trial = documents::trial(&link.fleet, &row.trial).await?;
-        exported
-            .add(&link, trial, standing(&sweep, row), logdir)
-            .await?;
+        let Some(trial) = trials.next_entry().await? else {
+            break;
+        };
+        let mut run = begin_run(trial, standing(&sweep, row));
+        while let Some(own) = entry.take_if(|entry| entry.trial == row.trial) {
+            exported.add_points(&mut run, own.points);
+            entry = points.next_entry().await?;
+        }
+        exported.write(&run, logdir, &row.trial)?;
         transfer.update(done, Some(total));
     }
     drop(transfer);
@@ -83,32 +96,27 @@ pub async fn export_sweep(global: &Global, selector: &str, logdir: &Path) -> Out
     Ok(Exit::Done)
 }
 
+/// A run that has no points yet.
+fn begin_run(trial: TrialDocument, standing: Standing) -> Run {
+    let mut hyperparameters = trial.row.parameters;
+    hyperparameters.extend(trial.hyperparameters);
+    hyperparameters.extend(standing);
+    Run::with_hyperparameters(events::session_start(&hyperparameters))
+}
+
 impl Exported {
-    /// Writes what the folder of a trial lacks.
-    async fn add(
-        &mut self,
-        link: &Link,
-        trial: TrialDocument,
-        standing: Standing,
-        logdir: &Path,
-    ) -> Result<(), Error> {
-        let name = trial.row.trial;
-        let mut hyperparameters = trial.row.parameters;
-        hyperparameters.extend(trial.hyperparameters);
-        hyperparameters.extend(standing);
-        let mut run = Run::with_hyperparameters(events::session_start(&hyperparameters));
-
-        let mut points = documents::metrics(&link.fleet, &name, &[]).await?;
-        while let Some(batch) = points.next().await? {
-            self.points += batch.len() as u64;
-            for point in batch {
-                let scalar = scalar(&point);
-                run.add_scalar(point.key, scalar);
-            }
+    fn add_points(&mut self, run: &mut Run, points: Vec<MetricPoint>) {
+        self.points += points.len() as u64;
+        for point in points {
+            let scalar = scalar(&point);
+            run.add_scalar(point.key, scalar);
         }
+    }
 
-        let path = folder_of(logdir, &name);
-        let update = folder::update(&path, &run).map_err(|error| cannot_write(&path, &error))?;
+    /// Writes what the folder of a trial lacks.
+    fn write(&mut self, run: &Run, logdir: &Path, trial: &str) -> Result<(), Error> {
+        let path = folder_of(logdir, trial);
+        let update = folder::update(&path, run).map_err(|error| cannot_write(&path, &error))?;
         self.added += update.points;
         self.changed_trials += u64::from(update.has_changed_hyperparameters);
         Ok(())

@@ -5,16 +5,15 @@ use std::path::Path;
 
 use bonfire_client::sweep::own;
 use bonfire_client::{Error, cannot_write, documents, text};
-use bonfire_domain::Digest;
 use bonfire_domain::cluster::{check_artifact_name, list_names};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::outputs::{Links, follow_links, link_target};
 use bonfire_domain::view::{ArtifactDocument, SweepDocument, TrialDocument, TrialStatus};
 use bonfire_proto::wire::AddArtifact;
-use bonfire_store::AtomicFile;
 use bonfire_store::credentials::{Filter, Verdict};
 use serde_json::json;
 
+use super::downloads::{self, Download};
 use crate::args::{AddFile, ArtifactCommand, GetFile, Global};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
@@ -161,7 +160,7 @@ async fn get(global: &Global, args: &GetFile) -> Outcome {
     let name = followed.as_deref().unwrap_or(name);
     if let Some(artifact) = artifacts.iter().find(|a| a.name == name) {
         warn_if_earlier(artifact);
-        download(&link, artifact, &to).await?;
+        downloads::write_all(&link, &[Download::to_file(artifact, to)?]).await?;
         let document = json!({ "name": name, "bytes": artifact.bytes, "file": file });
         return print_result(&document, || format!("{name} is written to {file}"));
     }
@@ -186,10 +185,12 @@ async fn get(global: &Global, args: &GetFile) -> Outcome {
             .hint(format!("bonfire trial artifact get {} . FOLDER", row.trial)));
     }
 
+    let mut wanted = Vec::new();
     for (path, artifact) in &found {
         warn_if_earlier(artifact);
-        download_below(&link, artifact, &to, path).await?;
+        wanted.push(Download::below(artifact, &to, path)?);
     }
+    downloads::write_all(&link, &wanted).await?;
 
     make_links(&document.links, artifacts, name, &to)?;
     let bytes: u64 = found.iter().map(|(_, artifact)| artifact.bytes).sum();
@@ -206,43 +207,40 @@ async fn get_all(link: &Link, sweep: &SweepDocument, args: &GetFile) -> Outcome 
     let mut files = Vec::new();
     let mut bytes = 0;
     let mut incomplete = Vec::new();
-    let mut transfer = link.reporter.transfer("fetching outputs", "trials");
+    let mut wanted = Vec::new();
+    let mut with_links = Vec::new();
 
-    for (done, row) in (1..).zip(&sweep.trials) {
+    let mut trials = documents::trials(&link.fleet, &sweep.sweep).await?;
+    while let Some(trial) = trials.next_entry().await? {
         let TrialDocument {
             row,
             mut artifacts,
-            links,
+            mut links,
             ..
-        } = documents::trial(&link.fleet, &row.trial).await?;
-
+        } = trial;
+        let folder = to.join(row.number.to_string());
         artifacts.retain(|one| one.name == name || below(name, &one.name).is_some());
         for artifact in &artifacts {
-            download_below(
-                link,
-                artifact,
-                &to.join(row.number.to_string()),
-                &artifact.name,
-            )
-            .await?;
+            wanted.push(Download::below(artifact, &folder, &artifact.name)?);
             files.push(format!("{}/{}", row.number, artifact.name));
             bytes += artifact.bytes;
         }
 
-        let wanted = links
-            .into_iter()
-            .filter(|(link, _)| below(name, link).is_some())
-            .collect();
-        make_links(&wanted, &artifacts, "", &to.join(row.number.to_string()))?;
-
-        if artifacts.is_empty() || row.state != TrialStatus::Completed || !row.not_kept.is_empty() {
+        let is_whole = row.state == TrialStatus::Completed && row.not_kept.is_empty();
+        if artifacts.is_empty() || !is_whole {
             incomplete.push(row.trial);
         }
-
-        transfer.update(done, Some(sweep.trials.len() as u64));
+        links.retain(|link, _| below(name, link).is_some());
+        if !links.is_empty() {
+            with_links.push((links, artifacts, folder));
+        }
     }
 
-    drop(transfer);
+    downloads::write_all(link, &wanted).await?;
+    for (links, artifacts, folder) in with_links {
+        make_links(&links, &artifacts, "", &folder)?;
+    }
+
     if files.is_empty() {
         return Err(Error::not_found(format!(
             "no trial of {} has an artifact {}",
@@ -331,43 +329,10 @@ fn make_links(
     Ok(())
 }
 
-async fn download_below(
-    link: &Link,
-    artifact: &ArtifactDocument,
-    to: &Path,
-    path: &str,
-) -> Result<(), Error> {
-    check_artifact_name(path)
-        .map_err(|problem| Error::failed(format!("{path:?} cannot be written: {problem}")))?;
-    let path = to.join(path);
-    let folder = path.parent().unwrap_or(to);
-    std::fs::create_dir_all(folder).map_err(cannot_write(folder))?;
-    download(link, artifact, &path).await
-}
-
 /// The path of an artifact within a folder, if it is there.
 fn below<'a>(folder: &str, name: &'a str) -> Option<&'a str> {
     match folder {
         "" | "." => Some(name),
         _ => name.strip_prefix(folder)?.strip_prefix('/'),
     }
-}
-
-async fn download(link: &Link, artifact: &ArtifactDocument, file: &Path) -> Result<(), Error> {
-    let digest = Digest::parse(&artifact.digest)
-        .ok_or_else(|| Error::failed(format!("{} is not a digest", artifact.digest)))?;
-    let (target, permissions) = AtomicFile::target(file).map_err(cannot_write(file))?;
-    // An incomplete download has the extension `part`. Without a name of its own, it could replace
-    // another file of the user.
-    // The name also depends on the target, since several commands may fetch the same content into
-    // one folder.
-    let name = target.file_name().unwrap_or_default().as_encoded_bytes();
-    let name = Digest::of(&[&digest.0, name].concat());
-    let download = target.with_file_name(format!(".{}.download", name.hex()));
-    let written = link.fleet.blobs().get_file(digest, &download).await;
-    written.map_err(|e| Error::from(e).context(&artifact.name))?;
-    if let Some(permissions) = permissions {
-        std::fs::set_permissions(&download, permissions).map_err(cannot_write(file))?;
-    }
-    std::fs::rename(&download, &target).map_err(cannot_write(file))
 }

@@ -70,6 +70,7 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Connect,     "POST",       "/bonfire.v1.Control/Hello"),
     (Group::Connect,     "POST",       "/bonfire.v1.Worker/FetchPrepared|FetchDataset"),
     (Group::Connect,     "GET",        "/v1/blobs/*"),
+    (Group::Read,        "POST",       "/v1/blobs/bundle"),
     (Group::UploadBlobs, "PUT",        "/v1/blobs/*"),
     (Group::UploadBlobs, "POST",       "/v1/blobs/*/pieces"),
     (Group::Work,        "POST",       "/bonfire.v1.Worker/Session|Report|FindUnused|Lease|Answer"),

@@ -1,34 +1,15 @@
 //! The JSON documents. They are the same over gRPC (`Get`, `Read`, `Watch`) and HTTP (`GET`).
 //!
-//! | path | document |
-//! |---|---|
-//! | `/v1/sweeps` | every sweep without its trials, oldest first; with `?own` those of the caller |
-//! | `/v1/sweeps/NAME` | a sweep with its trials: what `run` and `sweep show` print |
-//! | `/v1/sweeps/NAME/summary` | the same without the trials, for watching a large sweep |
-//! | `/v1/sweeps/NAME/sample`, `/sample/curves` | the sweep and its curves with at most 2,000 of
-//! its trials, for its page | | `/v1/sweeps/NAME/next` | what its sampler would suggest next, and
-//! why; `?count=N` for several suggestions | | `/v1/sweeps/NAME/trials`, `/spec` | only its trials;
-//! its canonical spec | | `/v1/sweeps/NAME/metrics` | a list with the last value of each metric,
-//! for each trial | | `/v1/sweeps/NAME/curves` | a metric of all trials with fewer points;
-//! `?key=NAME`, by default the objective | | `/v1/sweeps/NAME/mlflow` | what the MLflow server
-//! still lacks of the sweep; `null` if the sweep is not sent | | `/v1/sweeps/NAME/importance` | how
-//! much each parameter matters | | `/v1/trials/NAME/17` | a trial; also `/logs`, `/why`,
-//! `/checkpoints`, `/stacks` | | `/v1/trials/NAME/17/system`, `/v1/sweeps/NAME/system` | mean and
-//! peak of each `system.` metric | | `/v1/trials/NAME/17/metrics` | a list of the points of its
-//! metrics; only some metrics with `?key=NAME&key=NAME` | | `/v1/checkpoints/NAME/17@1200` | a
-//! checkpoint; without `@STEP` the latest, with `?best` the best | | `/v1/datasets`,
-//! `/v1/datasets/NAME[@VERSION]` | datasets; also `/manifest`, `/sweeps`, and `/usable` for the
-//! name under which the caller may add one | | `/v1/fleet`, `/v1/queue` | nodes and workers; what
-//! runs and waits, and GPU hours | | `/v1/fleet/machines`, `/v1/queue/hours?period=P` | each GPU
-//! with its owner and load; the GPU hours of a period |
+//! docs/reference/interfaces.md lists the paths, and `request.rs` parses them.
 //!
-//! `NAME` is a selector: a name, a unique prefix, or `last`. With `?own`, `last` never means the
-//! sweep of a colleague.
+//! A sweep is given by a selector: a name, a unique prefix, or `last`. With `?own`, `last` never
+//! means the sweep of a colleague.
 //!
 //! The *revision* of a document is the log index of the state that the document shows.
 
 mod chunks;
 mod curves;
+mod points;
 mod queue;
 mod request;
 pub(crate) mod run_curves;
@@ -267,6 +248,15 @@ fn create_from_state(
             let document = view::sweep(cluster, id, wall).ok_or_else(|| deleted(&name))?;
             encode(&document.trials)
         }
+        Request::SweepCheckpoints(name) => {
+            let id = selector::sweep_with_trials(cluster, &name)?;
+            let sweep = cluster.sweep(id).ok_or_else(|| deleted(&name))?;
+            let trials = sweep.trials();
+            let all = trials
+                .iter()
+                .flat_map(|trial| view::checkpoints(sweep, trial));
+            encode(&all.collect::<Vec<_>>())
+        }
         Request::SweepSpec(name) => {
             let id = selector::sweep(cluster, &name)?;
             let sweep = cluster.sweep(id).ok_or_else(|| deleted(&name))?;
@@ -318,6 +308,8 @@ fn create_from_state(
             encode(&curves::sweeps_of_dataset(cluster, &name))
         }
         Request::SweepMetrics(_)
+        | Request::SweepPoints(_)
+        | Request::SweepDetails(_)
         | Request::SweepCurves { .. }
         | Request::SweepImportance(_)
         | Request::Trial(_)

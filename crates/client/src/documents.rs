@@ -1,7 +1,6 @@
 //! Paths and types of the fleet's documents.
 
 use std::collections::BTreeMap;
-use std::marker::PhantomData;
 use std::time::SystemTime;
 
 use bonfire_domain::dataset::{Column, DatasetManifest};
@@ -24,7 +23,7 @@ use crate::api::escape;
 use crate::{Error, ErrorKind};
 
 /// An entry of `trial metrics ID -o json`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MetricPoint {
     pub key: String,
     pub step: u64,
@@ -41,6 +40,13 @@ pub struct LastValues {
     pub trial: String,
     /// `None` if the value is not finite.
     pub metrics: BTreeMap<String, Option<f64>>,
+}
+
+/// Some points of a trial.
+#[derive(Debug, Deserialize)]
+pub struct TrialPoints {
+    pub trial: String,
+    pub points: Vec<MetricPoint>,
 }
 
 /// `trial why ID -o json`.
@@ -226,14 +232,15 @@ pub async fn trial(fleet: &Fleet, trial: &str) -> Result<TrialDocument, Error> {
 /// A list that is received in pieces, to save memory.
 pub struct Pieces<T> {
     stream: Watch,
-    entries: PhantomData<T>,
+    /// What [`Pieces::next_entry`] has left of a piece.
+    entries: std::vec::IntoIter<T>,
 }
 
 impl<T: DeserializeOwned> Pieces<T> {
     async fn open(fleet: &Fleet, path: &str) -> Result<Pieces<T>, Error> {
         Ok(Pieces {
             stream: fleet.read(path).await?,
-            entries: PhantomData,
+            entries: Default::default(),
         })
     }
 
@@ -245,6 +252,19 @@ impl<T: DeserializeOwned> Pieces<T> {
     pub async fn next(&mut self) -> Result<Option<Vec<T>>, Error> {
         let piece = self.stream.next().await?;
         piece.map(|piece| read(&piece.json)).transpose()
+    }
+
+    /// Like [`Pieces::next`], for one entry at a time. A reader calls only one of the two.
+    ///
+    /// # Errors
+    /// See there.
+    pub async fn next_entry(&mut self) -> Result<Option<T>, Error> {
+        while self.entries.len() == 0
+            && let Some(piece) = self.next().await?
+        {
+            self.entries = piece.into_iter();
+        }
+        Ok(self.entries.next())
     }
 }
 
@@ -265,6 +285,16 @@ pub async fn metrics(
 /// The last value of each metric, for all trials of a sweep.
 pub async fn last_values(fleet: &Fleet, sweep: &str) -> Result<Pieces<LastValues>, Error> {
     Pieces::open(fleet, &format!("{}/metrics", sweep_path(sweep))).await
+}
+
+/// The points of all trials of a sweep, in the order of the trials. Each has at least one entry.
+pub async fn points(fleet: &Fleet, sweep: &str) -> Result<Pieces<TrialPoints>, Error> {
+    Pieces::open(fleet, &format!("{}/points", sweep_path(sweep))).await
+}
+
+/// The documents of all trials of a sweep.
+pub async fn trials(fleet: &Fleet, sweep: &str) -> Result<Pieces<TrialDocument>, Error> {
+    Pieces::open(fleet, &format!("{}/details", sweep_path(sweep))).await
 }
 
 /// A document below a trial, such as `stacks`.

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use crate::arrow::array::{
     ArrayRef, BooleanArray, Float64Array, Float64Builder, Int64Array, ListBuilder, StringArray,
+    new_null_array,
 };
+use crate::arrow::datatypes::DataType;
 use bonfire_spec::spec::value_json;
 
 use crate::error::DataError;
@@ -75,11 +77,15 @@ fn text(cell: &Cell) -> String {
     }
 }
 
-/// Converts cells to text or, unless `is_text`, to the narrowest type that fits all of them.
-fn array(cells: &[Cell], is_text: bool) -> ArrayRef {
+/// Converts cells to the narrowest type that fits all of them, and is not narrower than `known`.
+fn array(cells: &[Cell], known: Option<&DataType>) -> ArrayRef {
+    if cells.iter().all(|c| *c == Cell::Null) {
+        return new_null_array(known.unwrap_or(&DataType::Float64), cells.len());
+    }
+    let is_text = known == Some(&DataType::Utf8);
     let all =
         |fits: fn(&Cell) -> bool| !is_text && cells.iter().all(|c| *c == Cell::Null || fits(c));
-    if cells.iter().any(|c| *c != Cell::Null) && all(|c| matches!(c, Cell::Int(_))) {
+    if known != Some(&DataType::Float64) && all(|c| matches!(c, Cell::Int(_))) {
         let values = cells
             .iter()
             .map(|c| if let Cell::Int(i) = c { Some(*i) } else { None });

@@ -275,6 +275,29 @@ def test_a_script_in_another_folder_gets_its_seeds_and_counts_at_its_best_epoch(
     assert "train.seeds" in here.refusal("run", "norms.yaml", f"--set=command={without_seed}")
 
 
+@pytest.mark.parametrize(("file", "read"), [("curves.csv", pd.read_csv), ("curves.parquet", pd.read_parquet)])
+def test_long_curves_of_several_sweeps_are_exported_with_their_settings(here, file, read):
+    """The first block of rows has no value of the setting that only the second sweep has."""
+    steps = range(1, 5_001)
+    lines = [json.dumps({"step": step, "a": step / 4, "b": -step}) for step in steps]
+    (here.path / "lines").write_text("\n".join(lines) + "\n")
+    spec = {"kind": "sweep", "version": 1, "name": "long", "command": ["sh", "-c", "cat lines >>$BONFIRE_METRICS"]}
+    variants = {"plain": {}, "marked": {"env.MARK": "x"}}
+    (here.path / "long.yaml").write_text(json.dumps(spec | {"files": ["lines"], "variants": variants}))
+    here.run("run", "long.yaml")
+    names = [row["sweep"] for row in here.json("sweep", "list")]
+    names.sort(key=lambda name: "marked" in name)
+    here.run("sweep", "export", *names, file, "--curves", "--settings")
+
+    table = read(here.path / file)
+    assert list(table["sweep"].unique()) == names
+    for name, marks in zip(names, [[], ["x"]], strict=True):
+        own = table[table["sweep"] == name]
+        assert list(own["env.MARK"].dropna().unique()) == marks
+        assert list(own[own["key"] == "a"]["value"]) == [step / 4 for step in steps]
+        assert list(own[own["key"] == "b"]["step"]) == list(steps)
+
+
 def test_paths_are_relative_to_their_file(here):
     (here.path / "other").mkdir()
     rows(30, seed=2).to_csv(here.path / "other/test.csv", index=False)

@@ -3,30 +3,32 @@
 //! Each chunk of a long list is itself a list that holds the next entries. Any other document is a
 //! single chunk.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use bonfire_domain::cluster::Cluster;
-use bonfire_domain::model::metric::{Point, is_system};
 use bonfire_domain::view::{self, selector};
 use bonfire_domain::{SweepId, TrialId};
 use bytes::{Bytes, BytesMut};
-use serde::Serialize;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{DocumentError, Request, create_document, encode, failed, on_blocking_thread, parse};
+use super::{
+    DocumentError, Request, create_document, encode, failed, on_blocking_thread, parse, points,
+    trial,
+};
+use crate::access::caller::{Submitter, submitter};
 use crate::api::context::Context;
 use crate::app::AppError;
 use crate::tracking::ancestors::{Chain, chain};
 use crate::tracking::tracker::{Points, Series};
 
 /// The number of trials whose metrics are in one chunk.
-const TRIALS_PER_CHUNK: u32 = 1_000;
+const TRIALS_PER_CHUNK: usize = 1_000;
 
 /// The next chunk of a list; `None` at the end of the list.
-type NextChunk = Result<Option<Bytes>, DocumentError>;
+pub(super) type NextChunk = Result<Option<Bytes>, DocumentError>;
 
 /// A document that is created while it is read.
 pub(crate) struct StreamedDocument {
@@ -46,25 +48,23 @@ enum Remainder {
         chain: Chain,
         keys: Vec<String>,
     },
-    /// The metrics of a trial, after the first chunk has been read.
+    /// Points that are being read.
     Points(mpsc::Receiver<NextChunk>),
-    /// The last values of the metrics of these trials.
+    /// An entry for each of these trials.
     Sweep {
-        cluster: Box<Cluster>,
+        cluster: Arc<Cluster>,
         sweep: SweepId,
         trials: Range<u32>,
+        entry: TrialEntry,
     },
     Nothing,
 }
 
-/// An entry of `/v1/trials/NAME/NUMBER/metrics`.
-#[derive(Serialize)]
-struct PointEntry<'a> {
-    key: &'a str,
-    step: u64,
-    epoch: f64,
-    value: f64,
-    time: String,
+/// What a list has for each trial of a sweep.
+enum TrialEntry {
+    LastValues,
+    /// As it is shown to this reader.
+    Document(Option<Submitter>),
 }
 
 impl StreamedDocument {
@@ -84,17 +84,21 @@ impl StreamedDocument {
         let (remainder, revision) = match request {
             Request::TrialMetrics { trial, keys } => trial_metrics(context, trial, keys).await?,
             Request::SweepMetrics(name) => {
+                of_trials(context, &name, TrialEntry::LastValues).await?
+            }
+            Request::SweepDetails(name) => {
+                of_trials(context, &name, TrialEntry::Document(submitter())).await?
+            }
+            Request::SweepPoints(name) => {
                 let cluster = context.app.snapshot_of(&name).await?;
-                let sweep = selector::sweep(&cluster, &name)?;
-                let trials = 0..cluster.sweep(sweep).map_or(0, |s| s.next);
-                let revision = cluster.applied().0;
-                let cluster = Box::new(cluster);
-                let remainder = Remainder::Sweep {
-                    cluster,
-                    sweep,
-                    trials,
+                let id = selector::sweep_with_trials(&cluster, &name)?;
+                let remainder = match cluster.sweep(id) {
+                    Some(sweep) => {
+                        Remainder::Points(points::of_sweep(context, &cluster, sweep).await?)
+                    }
+                    None => Remainder::Nothing,
                 };
-                (remainder, revision)
+                (remainder, cluster.applied().0)
             }
             request => {
                 let document = create_document(context, request).await?;
@@ -120,28 +124,40 @@ impl StreamedDocument {
             Remainder::Nothing => Ok(None),
             Remainder::SingleChunk(json) => Ok(Some(json)),
             Remainder::Trial { name, chain, keys } => {
-                let (trials, last_step): (Vec<TrialId>, Vec<_>) = chain.into_iter().unzip();
-                let series = find_series(&self.context, trials).await?;
-                let open = move || open_points(series.into_iter().zip(last_step), &name, &keys);
-                self.next_points(read_points(open)?).await
+                let sources = points::find_sources(&self.context, vec![chain]).await?;
+                let sources = sources.into_iter().next().unwrap_or_default();
+                self.next_points(points::of_trial(sources, name, keys)?)
+                    .await
             }
             Remainder::Points(chunks) => self.next_points(chunks).await,
             Remainder::Sweep { trials, .. } if trials.is_empty() => Ok(None),
             Remainder::Sweep {
                 cluster,
                 sweep,
-                trials,
+                mut trials,
+                entry,
             } => {
-                let end = trials
-                    .end
-                    .min(trials.start.saturating_add(TRIALS_PER_CHUNK));
-                let chunk_trials = trials.start..end;
-                let (cluster, json) =
-                    last_values(&self.context, cluster, sweep, chunk_trials).await?;
+                let mut ids = trials.by_ref().map(|number| TrialId { sweep, number });
+                let json = match &entry {
+                    TrialEntry::LastValues => {
+                        let ids = ids.take(TRIALS_PER_CHUNK).collect();
+                        last_values(&self.context, Arc::clone(&cluster), ids).await?
+                    }
+                    // One is enough for a chunk, since it may list 100,000 files.
+                    TrialEntry::Document(reader) => {
+                        let Some(id) = ids.next() else {
+                            return Ok(None);
+                        };
+                        encode(&[
+                            trial::document(&self.context, &cluster, id, reader.clone()).await?
+                        ])?
+                    }
+                };
                 self.remainder = Remainder::Sweep {
                     cluster,
                     sweep,
-                    trials: end..trials.end,
+                    trials,
+                    entry,
                 };
                 Ok(Some(json))
             }
@@ -207,44 +223,21 @@ impl StreamedDocument {
     }
 }
 
-/// Reads the metrics of a trial, slightly ahead of the receiver, until all metrics are read or the
-/// receiver is dropped.
-///
-/// One dedicated thread reads all chunks. Reading allocates as much as a segment of metrics, and
-/// the allocator keeps that memory for each thread. With a thread pool, that would add up.
-fn read_points(
-    open: impl FnOnce() -> Result<Points, DocumentError> + Send + 'static,
-) -> Result<mpsc::Receiver<NextChunk>, DocumentError> {
-    let (sender, receiver) = mpsc::channel(1);
-    let read = move || {
-        let send_all = || {
-            let mut points = open()?;
-            loop {
-                let chunk = points.next_chunk().map_err(failed)?;
-                let entries: Vec<PointEntry<'_>> = chunk.iter().map(entry).collect();
-                if chunk.is_empty() || sender.blocking_send(Ok(Some(encode(&entries)?))).is_err() {
-                    return Ok(None);
-                }
-            }
-        };
-        let end: NextChunk = send_all();
-        // Sending fails only if the receiver has been dropped.
-        let _ = sender.blocking_send(end);
+async fn of_trials(
+    context: &Context,
+    name: &str,
+    entry: TrialEntry,
+) -> Result<(Remainder, u64), DocumentError> {
+    let cluster = context.app.snapshot_of(name).await?;
+    let sweep = selector::sweep_with_trials(&cluster, name)?;
+    let revision = cluster.applied().0;
+    let remainder = Remainder::Sweep {
+        trials: 0..cluster.sweep(sweep).map_or(0, |sweep| sweep.next),
+        cluster: Arc::new(cluster),
+        sweep,
+        entry,
     };
-
-    let thread = std::thread::Builder::new().name("metrics".into());
-    thread.spawn(read).map_err(failed)?;
-    Ok(receiver)
-}
-
-fn entry(point: &Point) -> PointEntry<'_> {
-    PointEntry {
-        key: &point.key,
-        step: point.step,
-        epoch: point.epoch,
-        value: point.value,
-        time: view::time_text(point.time),
-    }
+    Ok((remainder, revision))
 }
 
 pub(super) async fn find_series(
@@ -292,74 +285,27 @@ pub(super) fn is_external(cluster: &Cluster, sweep: SweepId) -> bool {
     sweep.is_some_and(|sweep| sweep.spec.is_external())
 }
 
-/// Opens the metrics of a trial. If `keys` is not empty, selects only the metrics with these names.
-fn open_points(
-    chain: impl Iterator<Item = (Series, Option<u64>)>,
-    name: &str,
-    keys: &[String],
-) -> Result<Points, DocumentError> {
-    let mut points = Points::open(chain).map_err(failed)?;
-    let available: Vec<&str> = points.keys().collect();
-    let unknown = keys.iter().find(|key| !available.contains(&key.as_str()));
-    // A trial with only `system.` metrics has not reported its own yet, so any key is accepted.
-    if let Some(key) = unknown
-        && !available.iter().all(|key| is_system(key))
-    {
-        let text = format!(
-            "{name} has no metric {key}; it has {}",
-            available.join(", ")
-        );
-        return Err(DocumentError::InvalidRequest(text));
-    }
-
-    if !keys.is_empty() {
-        points.select(keys);
-    }
-    Ok(points)
-}
-
 /// Builds a list that has, for each trial, the last value of each metric.
 async fn last_values(
     context: &Context,
-    cluster: Box<Cluster>,
-    sweep: SweepId,
-    numbers: Range<u32>,
-) -> Result<(Box<Cluster>, Bytes), DocumentError> {
-    let ids = numbers.map(|number| TrialId { sweep, number });
-    let chains: Vec<Chain> = if is_external(&cluster, sweep) {
-        ids.map(|id| vec![(id, None)]).collect()
-    } else {
-        ids.map(|id| chain(&cluster, id)).collect()
-    };
-
-    // Forks can have the same ancestors, so each trial is only looked up once.
-    let trials: BTreeSet<TrialId> = chains.iter().flatten().map(|(id, _)| *id).collect();
-    let series = if is_external(&cluster, sweep) {
-        Vec::new()
-    } else {
-        find_series(context, trials.iter().copied().collect()).await?
-    };
-    let series_by_trial: BTreeMap<TrialId, Series> = trials.into_iter().zip(series).collect();
-    let series_of = move |id: &TrialId| series_by_trial.get(id).cloned().unwrap_or_default();
+    cluster: Arc<Cluster>,
+    ids: Vec<TrialId>,
+) -> Result<Bytes, DocumentError> {
+    let of_tracker = ids.iter().filter(|id| !is_external(&cluster, id.sweep));
+    let chains = of_tracker.map(|id| chain(&cluster, *id)).collect();
+    let mut sources = points::find_sources(context, chains).await?.into_iter();
 
     on_blocking_thread(move || {
-        let name = cluster.sweep(sweep).map_or("", |sweep| &sweep.name);
-        let mut entries = Vec::with_capacity(chains.len());
-        for chain in chains {
-            let (id, _) = chain[0];
-            let metrics = if is_external(&cluster, sweep) {
-                json!(last_reported_value(&cluster, id))
-            } else {
-                let chain = chain
-                    .into_iter()
-                    .map(|(id, last_step)| (series_of(&id), last_step));
-                json!(Points::open(chain).map_err(failed)?.last_values())
+        let mut entries = Vec::with_capacity(ids.len());
+        for id in ids {
+            let metrics = match sources.next() {
+                Some(own) => json!(Points::open(own).map_err(failed)?.last_values()),
+                None => json!(last_reported_value(&cluster, id)),
             };
-            entries.push(json!({ "trial": format!("{name}/{}", id.number), "metrics": metrics }));
+            let trial = cluster.sweep(id.sweep).map(|s| s.label_of(id.number));
+            entries.push(json!({ "trial": trial, "metrics": metrics }));
         }
-
-        let json = encode(&entries)?;
-        Ok((cluster, json))
+        encode(&entries)
     })
     .await
 }

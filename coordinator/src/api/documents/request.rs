@@ -23,6 +23,9 @@ pub(super) enum Request {
         count: u32,
     },
     SweepMetrics(String),
+    SweepPoints(String),
+    SweepDetails(String),
+    SweepCheckpoints(String),
     SweepCurves {
         name: String,
         key: Option<String>,
@@ -69,6 +72,7 @@ impl Request {
             | Request::SweepSample(name)
             | Request::SweepSummary(name)
             | Request::SweepTrials(name)
+            | Request::SweepCheckpoints(name)
             | Request::SweepSpec(name)
             | Request::SweepMlflow(name)
             | Request::SweepNext { name, .. } => Some(name),
@@ -115,6 +119,9 @@ pub(super) fn parse(path: &str) -> Result<Request, DocumentError> {
         ["sweeps", name, "spec"] => Request::SweepSpec((*name).to_owned()),
         ["sweeps", name, "mlflow"] => Request::SweepMlflow((*name).to_owned()),
         ["sweeps", name, "metrics"] => Request::SweepMetrics((*name).to_owned()),
+        ["sweeps", name, "points"] => Request::SweepPoints((*name).to_owned()),
+        ["sweeps", name, "details"] => Request::SweepDetails((*name).to_owned()),
+        ["sweeps", name, "checkpoints"] => Request::SweepCheckpoints((*name).to_owned()),
         ["sweeps", name, "curves"] | ["sweeps", name, "sample", "curves"] => Request::SweepCurves {
             is_sample: parts[2] == "sample",
             name: (*name).to_owned(),

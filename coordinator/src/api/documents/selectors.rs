@@ -23,6 +23,9 @@ pub(super) async fn resolve(
         | Request::SweepMlflow(name)
         | Request::SweepNext { name, .. }
         | Request::SweepMetrics(name)
+        | Request::SweepPoints(name)
+        | Request::SweepDetails(name)
+        | Request::SweepCheckpoints(name)
         | Request::SweepSample(name)
         | Request::SweepCurves { name, .. }
         | Request::SweepImportance(name)

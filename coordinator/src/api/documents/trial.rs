@@ -1,25 +1,36 @@
 //! The document of a trial.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use bonfire_domain::WallMs;
 use bonfire_domain::view::selector;
-use bonfire_domain::view::{self, ArtifactDocument};
+use bonfire_domain::view::{self, ArtifactDocument, TrialDocument};
+use bonfire_domain::{Cluster, TrialId, WallMs};
 use bonfire_proto::wire::Document;
 use bonfire_records::{RunsError, files_of_run};
 
 use super::{DocumentError, encode, failed, on_blocking_thread, sweep_of_trial};
-use crate::access::caller::submitter;
+use crate::access::caller::{Submitter, submitter};
 use crate::api::context::Context;
 
-/// Creates the document of a trial. Its artifacts include those that the trial has logged through
-/// MLflow's client.
 pub(super) async fn trial(context: &Context, text: String) -> Result<Document, DocumentError> {
     let cluster = context.app.snapshot_of(sweep_of_trial(&text)).await?;
     let revision = cluster.applied().0;
-    let submitter = submitter();
-    let find = move || Ok((selector::trial(&cluster, &text)?, cluster, text));
-    let (id, cluster, text) = on_blocking_thread(find).await?;
+    let find = move || Ok((selector::trial(&cluster, &text)?, Arc::new(cluster)));
+    let (id, cluster) = on_blocking_thread(find).await?;
+    let json = encode(&document(context, &cluster, id, submitter()).await?)?;
+    Ok(Document { json, revision })
+}
+
+/// The document of a trial, as `submitter` may see it. Its artifacts include those that the trial
+/// has logged through MLflow's client.
+pub(super) async fn document(
+    context: &Context,
+    cluster: &Arc<Cluster>,
+    id: TrialId,
+    submitter: Option<Submitter>,
+) -> Result<TrialDocument, DocumentError> {
+    let cluster = Arc::clone(cluster);
 
     // Some outputs are packed together into shared blobs. Only their manifests list their files.
     let mut manifests = BTreeMap::new();
@@ -41,7 +52,7 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
     }
 
     let document = on_blocking_thread(move || {
-        let deleted = || DocumentError::NotFound(format!("{text} was deleted"));
+        let deleted = || DocumentError::NotFound("the trial was deleted".to_owned());
         let mut document = view::trial(&cluster, id).ok_or_else(deleted)?;
         if !manifests.is_empty() {
             document.artifacts = view::artifacts_of(&cluster, id, &manifests);
@@ -77,8 +88,5 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
     artifacts.sort_by(|a, b| a.name.cmp(&b.name));
     artifacts.dedup_by(|a, b| a.name == b.name);
 
-    Ok(Document {
-        json: encode(&document)?,
-        revision,
-    })
+    Ok(document)
 }

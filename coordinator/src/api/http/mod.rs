@@ -2,6 +2,7 @@
 
 mod asks;
 pub(crate) mod blobs;
+mod bundles;
 pub(crate) mod claims;
 mod comparison;
 mod coordinators;
@@ -56,6 +57,7 @@ pub(crate) fn routes(store: Option<&Store>) -> Router<Context> {
         .route("/readyz", get(ready))
         .route("/metrics", get(scrape))
         .merge(blob_routes)
+        .merge(bundles::routes())
         .merge(comparison::routes())
         .merge(coordinators::routes())
         .merge(mlflow::routes())

@@ -151,6 +151,16 @@ async fn store(context: &Context, delivery: Delivery) -> Result<(), CommandError
     Ok(())
 }
 
+/// The manifests of all packed outputs. `None` if the coordinator is stopping.
+pub(super) async fn packed_manifests(context: &Context) -> Option<Vec<BlobRef>> {
+    let manifests = context.app.read_local(|view| {
+        let sets = view.cluster.sweeps().flat_map(|sweep| sweep.all_outputs());
+        sets.filter_map(|set| Some(set.files.packed.as_ref()?.manifest))
+            .collect()
+    });
+    manifests.await.ok()
+}
+
 /// Serves a file that is packed in a manifest, by the file's own digest. This lets clients fetch
 /// every artifact as if it were a blob.
 pub(super) async fn packed_file(
@@ -158,15 +168,8 @@ pub(super) async fn packed_file(
     digest: Digest,
     headers: &HeaderMap,
 ) -> Option<Response> {
-    let manifests = context.app.read_local(|view| {
-        let sets = view.cluster.sweeps().flat_map(|sweep| sweep.all_outputs());
-        sets.filter_map(|set| Some(set.files.packed.as_ref()?.manifest))
-            .collect::<Vec<BlobRef>>()
-    });
-    let (manifest, file) = context
-        .blobs
-        .find_packed(digest, manifests.await.ok()?)
-        .await?;
+    let manifests = packed_manifests(context).await?;
+    let (manifest, file) = context.blobs.find_packed(digest, manifests).await?;
 
     let range = headers
         .get(header::RANGE)

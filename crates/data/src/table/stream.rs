@@ -1,12 +1,12 @@
 //! Writes tables of any length, block by block.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::arrow::array::{Array, ArrayRef, RecordBatch, new_null_array};
-use crate::arrow::datatypes::{Field, Schema, SchemaRef};
+use crate::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use bonfire_spec::spec::value_json;
 use bonfire_store::AtomicFile;
 use parquet::arrow::ArrowWriter;
@@ -22,7 +22,8 @@ type BufferedFile = BufWriter<AtomicFile>;
 pub struct TableWriter {
     path: PathBuf,
     output: FormatWriter,
-    text_columns: HashSet<String>,
+    /// The types that the blocks may not show, by column.
+    types: HashMap<String, DataType>,
 }
 
 enum FormatWriter {
@@ -59,7 +60,9 @@ impl TableWriter {
         TableWriter::open(path, format)
     }
 
-    pub(super) fn open(path: &Path, format: TableFormat) -> Result<TableWriter, DataError> {
+    /// # Errors
+    /// The file cannot be written.
+    pub fn open(path: &Path, format: TableFormat) -> Result<TableWriter, DataError> {
         let failed = |e| DataError::write(path, e);
         let mut file = BufWriter::new(AtomicFile::create(path).map_err(failed)?);
         let output = match format {
@@ -74,20 +77,30 @@ impl TableWriter {
         Ok(TableWriter {
             path: path.to_owned(),
             output,
-            text_columns: HashSet::new(),
+            types: HashMap::new(),
         })
     }
 
     /// Names the columns that contain texts. Parquet needs the type of a column even for a block in
     /// which it has no values.
     pub fn set_text_columns(&mut self, names: impl IntoIterator<Item = String>) {
-        self.text_columns = names.into_iter().collect();
+        let typed = names.into_iter().map(|name| (name, DataType::Utf8));
+        self.types = typed.collect();
+    }
+
+    /// Gives each column the type that it would have with these cells.
+    pub fn set_types(&mut self, example: &[(String, Vec<Cell>)]) {
+        let typed = example.iter().map(|(name, cells)| {
+            let kind = array(cells, None).data_type().clone();
+            (name.clone(), kind)
+        });
+        self.types = typed.collect();
     }
 
     /// # Errors
     /// The file cannot be written.
     pub fn write(&mut self, block: &[(String, Vec<Cell>)]) -> Result<(), DataError> {
-        let written = self.output.write(block, &self.text_columns);
+        let written = self.output.write(block, &self.types);
         written.map_err(|e| DataError::write(&self.path, e))
     }
 
@@ -103,7 +116,7 @@ impl FormatWriter {
     fn write(
         &mut self,
         block: &[(String, Vec<Cell>)],
-        text_columns: &HashSet<String>,
+        types: &HashMap<String, DataType>,
     ) -> std::io::Result<()> {
         let rows = block.first().map_or(0, |(_, cells)| cells.len());
         match self {
@@ -136,7 +149,7 @@ impl FormatWriter {
             FormatWriter::Parquet(file, writer) => {
                 let columns = block.iter();
                 let arrays: Vec<ArrayRef> = columns
-                    .map(|(name, cells)| array(cells, text_columns.contains(name)))
+                    .map(|(name, cells)| array(cells, types.get(name)))
                     .collect();
                 if let Some(file) = file.take() {
                     let named = block.iter().zip(&arrays);

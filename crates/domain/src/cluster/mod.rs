@@ -387,7 +387,7 @@ impl Cluster {
     fn record_last_events(&mut self, effects: &[Effect]) {
         for effect in effects {
             if let Effect::SamplerEvent { sweep, .. } = effect
-                && let Some(sweep) = self.sweeps.all.get_mut(sweep)
+                && let Some(sweep) = self.sweeps.get_mut(*sweep)
             {
                 sweep.last_event = self.applied;
             }

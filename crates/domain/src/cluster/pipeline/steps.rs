@@ -313,6 +313,7 @@ impl Cluster {
             self.sweeps
                 .all
                 .get(&id)
+                .map(Arc::as_ref)
                 .filter(|sweep| sweep.state == SweepState::Completed)
                 .into_iter()
                 .flat_map(Sweep::downstream_steps)
@@ -336,7 +337,7 @@ impl Cluster {
             let Some(step) = self.sweeps.all.get(&id).filter(|step| self.is_ready(step)) else {
                 continue;
             };
-            let mut step = step.clone();
+            let mut step = Sweep::clone(step);
             match self.start_step(&mut step) {
                 Ok(created) => effects.extend(created),
                 Err(obstacle) => step.step.obstacle = Some(obstacle),

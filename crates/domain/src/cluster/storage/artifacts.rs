@@ -2,6 +2,7 @@
 //! blob. A new file replaces the artifact with the same name.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +44,7 @@ pub fn check_artifact_name(name: &str) -> Result<(), &'static str> {
 impl Library {
     /// A trial's artifacts by name.
     pub fn artifacts(&self, trial: TrialId) -> Option<&BTreeMap<String, Artifact>> {
-        self.artifacts.get(&trial)
+        self.artifacts.get(&trial).map(Arc::as_ref)
     }
 
     pub(in crate::cluster) fn attach(
@@ -61,7 +62,7 @@ impl Library {
             return Err(Refusal::BeingDeleted { chunks: 1 });
         }
 
-        let artifacts = self.artifacts.entry(trial).or_default();
+        let artifacts = Arc::make_mut(self.artifacts.entry(trial).or_default());
         if artifacts.len() >= ARTIFACTS_MAX && !artifacts.contains_key(&name) {
             return Err(Refusal::LimitReached {
                 limit: ARTIFACTS_MAX as u32,
@@ -91,7 +92,7 @@ impl Library {
         };
         let is_same = artifacts.get(name).is_some_and(|a| a.blob.digest == digest);
         if is_same {
-            artifacts.remove(name);
+            Arc::make_mut(artifacts).remove(name);
             self.blobs.release(&[digest]);
         }
         is_same

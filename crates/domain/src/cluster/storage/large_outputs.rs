@@ -185,7 +185,7 @@ impl Cluster {
     }
 
     fn free_large_files(&mut self, id: SweepId, number: u32) {
-        let Some(sweep) = self.sweeps.all.get_mut(&id) else {
+        let Some(sweep) = self.sweeps.get_mut(id) else {
             return;
         };
         let trial = sweep.id_of(number);

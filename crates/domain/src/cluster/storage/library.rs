@@ -24,7 +24,7 @@ pub struct Library {
     /// Segments with the metrics of trials, keyed by the number of the journal from which each
     /// segment was made.
     pub(in crate::cluster) segments: BTreeMap<u64, BlobRef>,
-    pub(in crate::cluster) artifacts: BTreeMap<TrialId, BTreeMap<String, Artifact>>,
+    pub(in crate::cluster) artifacts: BTreeMap<TrialId, Arc<BTreeMap<String, Artifact>>>,
     /// Where a version came from, by dataset name and version. Has an entry only if the version's
     /// manifest names a different source.
     pub(in crate::cluster) sources: BTreeMap<(String, Digest), String>,

@@ -444,7 +444,7 @@ impl Cluster {
 
     /// Removes the large files of the trials that have ended and are beaten.
     pub(in crate::cluster) fn free_beaten_outputs(&mut self, id: SweepId) {
-        let Some(sweep) = self.sweeps.all.get_mut(&id) else {
+        let Some(sweep) = self.sweeps.get_mut(id) else {
             return;
         };
         if sweep.outputs.holders.len() <= 1 {

@@ -98,7 +98,7 @@ impl Cluster {
         let is_submission = matches!(entry, None | Some((None, ..)));
         if is_submission {
             for (_, sweep) in self.sweeps.all.range_mut(first_new_sweep..) {
-                sweep.owner = Some(by.as_str().into());
+                std::sync::Arc::make_mut(sweep).owner = Some(by.as_str().into());
             }
         }
 

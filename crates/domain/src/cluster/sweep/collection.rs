@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -16,8 +17,9 @@ use crate::messages::restore_mark::RestoreMark;
 pub(in crate::cluster) struct Sweeps {
     /// The id that the next sweep gets.
     pub(in crate::cluster) next: u32,
-    /// Code that changes a sweep in this map must call [`Sweeps::mark_changed`].
-    pub(in crate::cluster) all: BTreeMap<SweepId, Sweep>,
+    /// Code that changes a sweep in this map must call [`Sweeps::mark_changed`]. Copies of the
+    /// state share a sweep until it changes.
+    pub(in crate::cluster) all: BTreeMap<SweepId, Arc<Sweep>>,
     pub(in crate::cluster) names: BTreeMap<String, SweepId>,
     /// Identifies the last restore from a backup.
     pub(in crate::cluster) restore_mark: RestoreMark,
@@ -62,7 +64,8 @@ fn count_read() {
 }
 
 impl Sweeps {
-    pub(in crate::cluster) fn insert(&mut self, sweep: Sweep, index: LogIndex) {
+    pub(in crate::cluster) fn insert(&mut self, sweep: impl Into<Arc<Sweep>>, index: LogIndex) {
+        let sweep = sweep.into();
         self.mark_changed(sweep.id, index);
         self.indexes.by_request.insert(sweep.request, sweep.id);
         self.names.insert(sweep.name.clone(), sweep.id);
@@ -74,7 +77,12 @@ impl Sweeps {
         self.mark_changed(id, index);
         self.indexes.by_request.remove(&sweep.request);
         self.names.remove(&sweep.name);
-        Some(sweep)
+        Some(Arc::unwrap_or_clone(sweep))
+    }
+
+    /// The caller must call [`Sweeps::mark_changed`].
+    pub(in crate::cluster) fn get_mut(&mut self, id: SweepId) -> Option<&mut Sweep> {
+        self.all.get_mut(&id).map(Arc::make_mut)
     }
 
     pub(in crate::cluster) fn mark_changed(&mut self, id: SweepId, index: LogIndex) {
@@ -91,7 +99,7 @@ impl Sweeps {
     pub(in crate::cluster) fn pack_finished_trials(&mut self) {
         self.indexes.unpacked.retain(|id| {
             count_read();
-            let sweep = self.all.get_mut(id);
+            let sweep = self.all.get_mut(id).map(Arc::make_mut);
             sweep.is_some_and(Sweep::pack_finished_trials)
         });
     }
@@ -114,12 +122,16 @@ impl Cluster {
     /// All sweeps, oldest first. There may be very many sweeps, so do not call this for every
     /// command or tick.
     pub fn sweeps(&self) -> impl DoubleEndedIterator<Item = &Sweep> {
-        self.sweeps.all.values().inspect(|_| count_read())
+        self.sweeps
+            .all
+            .values()
+            .map(Arc::as_ref)
+            .inspect(|_| count_read())
     }
 
     pub fn sweep(&self, sweep: SweepId) -> Option<&Sweep> {
         count_read();
-        self.sweeps.all.get(&sweep)
+        self.sweeps.all.get(&sweep).map(Arc::as_ref)
     }
 
     pub fn sweep_named(&self, name: &str) -> Option<SweepId> {
@@ -148,12 +160,12 @@ impl Cluster {
     pub fn excerpt(&self, id: SweepId) -> Cluster {
         let mut excerpt = Cluster::new();
         excerpt.applied = self.applied;
-        if let Some(sweep) = self.sweep(id) {
-            excerpt.sweeps.insert(sweep.clone(), self.applied);
+        if let Some(sweep) = self.sweeps.all.get(&id) {
+            excerpt.sweeps.insert(Arc::clone(sweep), self.applied);
             let library = &mut excerpt.library;
             let trials = sweep.id_of(0)..=sweep.id_of(u32::MAX);
             for (trial, files) in self.library.artifacts.range(trials) {
-                library.artifacts.insert(*trial, files.clone());
+                library.artifacts.insert(*trial, Arc::clone(files));
             }
         }
         excerpt
@@ -164,6 +176,6 @@ impl Cluster {
         if self.sweeps.all.contains_key(&id) {
             self.sweeps.mark_changed(id, self.applied);
         }
-        self.sweeps.all.get_mut(&id).ok_or(Refusal::NoSuchSweep)
+        self.sweeps.get_mut(id).ok_or(Refusal::NoSuchSweep)
     }
 }
