@@ -47,6 +47,9 @@ pub enum Event {
         at: u64,
         values: Vec<f64>,
     },
+    /// A unit of the trial's training takes so many seconds, which are above 0. Only samplers get
+    /// this event, and only if they shall prefer cheap trials.
+    Timed { number: u32, seconds: f64 },
 }
 
 impl Event {
@@ -57,6 +60,7 @@ impl Event {
             | Event::Observed { number, .. }
             | Event::Ended { number, .. }
             | Event::Violated { number, .. }
+            | Event::Timed { number, .. }
             | Event::ObservedAll { number, .. } => *number,
         }
     }
@@ -71,7 +75,7 @@ impl Event {
             Event::ObservedAll { at, values, .. } => {
                 Some((*at, goal.rank(values.first().copied().unwrap_or(f64::NAN))))
             }
-            Event::Created { .. } | Event::Ended { .. } => None,
+            Event::Created { .. } | Event::Ended { .. } | Event::Timed { .. } => None,
         }
     }
 }

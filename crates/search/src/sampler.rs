@@ -30,7 +30,7 @@ mod tpe;
 mod tried;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 
@@ -95,6 +95,8 @@ pub struct Sampler {
     history: History,
     /// The learning curves, if models learn from forecasts of the final values.
     curves: Option<Curves>,
+    /// See [`Event::Timed`]. By the number of the trial.
+    seconds: BTreeMap<u32, f64>,
     /// The state of CMA-ES. Empty for other samplers.
     evolution: Evolution,
     /// Whether a share of the suggestions is random, as in BOHB.
@@ -113,6 +115,7 @@ struct Context<'a> {
     goal: Goal,
     seed: u64,
     history: &'a History,
+    seconds: &'a BTreeMap<u32, f64>,
     multi_objective: &'a MultiObjective,
     prior: &'a Prior,
     /// Whether requirements can refuse a point.
@@ -154,6 +157,7 @@ impl Sampler {
             prior: Prior::default(),
             history: History::default(),
             curves: None,
+            seconds: BTreeMap::new(),
             evolution: match kind {
                 SamplerKind::Auto => Evolution::starting_late(),
                 _ => Evolution::default(),
@@ -308,6 +312,8 @@ impl Sampler {
         }
         if let Event::Created { number, parameters } = event {
             self.create(*number, parameters);
+        } else if let Event::Timed { number, seconds } = event {
+            self.seconds.insert(*number, *seconds);
         } else if self.multi_objective.is_empty() {
             self.learn(event);
         } else {
@@ -326,7 +332,7 @@ impl Sampler {
         let goal = self.goal;
         let uses_cmaes = self.uses_cmaes();
         let (number, has_value) = match event {
-            Event::Created { .. } => return,
+            Event::Created { .. } | Event::Timed { .. } => return,
             Event::Observed { number, at, value } => {
                 self.history.observe(goal, *number, *at, *value);
                 (*number, value.is_finite())
@@ -404,6 +410,7 @@ impl Sampler {
             goal: self.goal,
             seed: self.seed,
             history: &self.history,
+            seconds: &self.seconds,
             multi_objective: &self.multi_objective,
             prior: &self.prior,
             is_constrained: self.allowed.restricts_points,

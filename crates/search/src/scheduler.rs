@@ -269,6 +269,15 @@ impl Scheduler {
         }
     }
 
+    /// Tells `Auto` whether new trials would come too late for the sweep's time limit. If so, all
+    /// paused trials may continue, those with the best forecast first. Other schedulers do not
+    /// change.
+    pub fn set_finishing(&mut self, is_finishing: bool) {
+        if let State::Auto(auto) = &mut self.state {
+            auto.set_finishing(is_finishing);
+        }
+    }
+
     /// The paused trial to promote next: from the highest rung first, then the best, then the one
     /// with the lowest number. Candidates are the best floor(n / eta) of the n trials on a rung,
     /// except for those that were already promoted, have ended, or have the value NaN.

@@ -141,3 +141,41 @@ fn regions_that_do_not_reach_a_rung_are_not_tried_again() {
         }
     }
 }
+
+/// The mean logarithm of the costs of 20 trials after the first 15, and the best loss. The loss
+/// depends only on the first parameter, and the cost only on the second.
+fn timed_search(seed: u64, tells_times: bool) -> (f64, f64) {
+    let mut sampler = Sampler::new(SamplerKind::Auto, reals(2), Goal::Minimize, seed).unwrap();
+    let mut log_cost = 0.0;
+    let mut best = f64::INFINITY;
+    for number in 0..35 {
+        let Suggestion::Trial(parameters) = sampler.suggest(number) else {
+            panic!("a continuous space does not end");
+        };
+        let [x, y] = ["p00", "p01"].map(|name| parameters[name].as_f64().unwrap());
+        let value = (x - 0.3) * (x - 0.3);
+        let at = 1;
+        sampler.observe(&Event::Created { number, parameters });
+        sampler.observe(&Event::Observed { number, at, value });
+        if tells_times {
+            let seconds = libm::exp(4.0 * y);
+            sampler.observe(&Event::Timed { number, seconds });
+        }
+        let ending = Ending::Completed;
+        sampler.observe(&Event::Ended { number, ending });
+        best = best.min(value);
+        log_cost += if number < 15 { 0.0 } else { 4.0 * y / 20.0 };
+    }
+    (log_cost, best)
+}
+
+#[test]
+fn of_equally_good_points_the_cheap_ones_are_tried() {
+    let mut saved = 0.0;
+    for seed in 0..4 {
+        let (timed, best) = timed_search(seed, true);
+        assert!(best < 1e-4, "{seed}: {best}");
+        saved += (timed_search(seed, false).0 - timed) / 4.0;
+    }
+    assert!(saved > libm::log(2.0), "{saved}");
+}

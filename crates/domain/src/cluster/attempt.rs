@@ -298,8 +298,17 @@ impl Cluster {
             }
         }
 
-        if waits_at_rung && let Ok(sweep) = self.sweep_mut(id.sweep) {
-            sweep.scheduler.checkpoint_saved(id.number);
+        if let Ok(sweep) = self.sweep_mut(id.sweep) {
+            if waits_at_rung {
+                sweep.scheduler.checkpoint_saved(id.number);
+            }
+            sweep.tell_scheduler_if_time_is_short(at);
+            let first = sweep
+                .live_trial(id.number)
+                .filter(|trial| trial.history.len() == 1);
+            let timed = first.and_then(|trial| sweep.timed_event(trial));
+            let sweep = id.sweep;
+            effects.extend(timed.map(|event| Effect::SamplerEvent { sweep, event }));
         }
 
         if !next.is_terminal() && next != TrialState::Paused {

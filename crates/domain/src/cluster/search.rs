@@ -9,3 +9,4 @@ pub(super) mod population;
 mod replay;
 pub(super) mod speculation;
 pub(super) mod standing;
+mod time_limit;

@@ -151,6 +151,8 @@ pub fn events(sweep: &Sweep) -> Vec<(LogIndex, Event)> {
         .filter(|t| sweep.is_known_to_sampler(t))
     {
         events.extend(trial_events(sweep, trial));
+        let timed = sweep.timed_event(trial);
+        events.extend(timed.map(|event| (trial.created, trial.number, event)));
     }
     // Within a log entry, events are applied in the order of the trials. Results may have been
     // applied in another order, but their order does not matter.

@@ -20,6 +20,7 @@ mod postponed;
 mod preempt;
 mod programs;
 mod story;
+mod time_limit;
 mod upgrade;
 mod values;
 mod waiting;

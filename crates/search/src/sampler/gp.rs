@@ -8,13 +8,14 @@
 //! For running trials, [`FANTASIES`] samples of their possible results are used, so-called
 //! fantasies (`posterior.rs`). With several objectives, running trials are assumed to get the
 //! predicted results (Ginsbourger et al. 2010, the kriging believer). Failed trials show where
-//! others may fail (`failures.rs`).
+//! others may fail (`failures.rs`), and the times of trials which others are cheap (`cost.rs`).
 //!
 //! Source: Jones, Schonlau and Welch 1998, Efficient global optimization of expensive black-box
 //! functions. The other files name their own sources.
 
 mod acquire;
 mod boxes;
+mod cost;
 mod explain;
 mod failures;
 mod fit;
@@ -35,6 +36,7 @@ use super::random::rng;
 use super::{Context, sobol};
 use crate::Assignment;
 use acquire::{Improvement, SearchArea};
+use cost::CostModel;
 pub(super) use explain::explain;
 use failures::FailureModel;
 use fit::KernelParameters;
@@ -72,6 +74,8 @@ pub(super) struct Model<'a> {
     outputs: Vec<Output>,
     /// The model of failures, if there are any.
     failures: Option<FailureModel<'a>>,
+    /// The model of the times, if the sampler is told them. Only with one objective.
+    cost: Option<CostModel<'a>>,
     /// Where to search. With several objectives, everywhere.
     region: Option<Region>,
 }
@@ -112,6 +116,7 @@ impl<'a> Model<'a> {
             points,
             outputs,
             failures,
+            cost: CostModel::of(context),
             region: Region::of(context),
         }
     }
@@ -207,6 +212,7 @@ pub(super) fn suggest(
         let acquisition = Improvement {
             posterior,
             failures,
+            cost: model.cost.as_ref(),
         };
         return acquire::search(context, area, &acquisition, number, is_new);
     }

@@ -90,7 +90,7 @@ impl MultiObjective {
         let number = event.number();
         let before = self.losses_if_complete(history, number);
         match event {
-            Event::Created { .. } | Event::Observed { .. } => return,
+            Event::Created { .. } | Event::Observed { .. } | Event::Timed { .. } => return,
             Event::ObservedAll { at, values, .. } => {
                 let Some(losses) = losses(&self.goals, values, 0.0) else {
                     return;

@@ -40,6 +40,9 @@ pub(super) struct Auto {
     /// The trials that were chosen when a trial last reached a rung, each with its rung: the
     /// highest rung first, then the best. Some may have been promoted or have ended since.
     chosen: Vec<(usize, u32)>,
+    /// See [`crate::Scheduler::set_finishing`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_finishing: bool,
 }
 
 /// `auto` for trials that cannot pause. A trial that is not chosen when it reaches a rung is
@@ -70,6 +73,7 @@ impl Auto {
             training: BTreeSet::new(),
             expects_trials: true,
             chosen: Vec::new(),
+            is_finishing: false,
         }
     }
 
@@ -108,6 +112,12 @@ impl Auto {
         self.choose(None);
     }
 
+    pub(super) fn set_finishing(&mut self, is_finishing: bool) {
+        if std::mem::replace(&mut self.is_finishing, is_finishing) != is_finishing {
+            self.choose(None);
+        }
+    }
+
     /// The trials that may be promoted, in the order in which they should be.
     pub(super) fn candidates(&self) -> impl Iterator<Item = Promotion> {
         let chosen = self.chosen.iter().copied();
@@ -137,7 +147,7 @@ impl Auto {
             .chain(arrived)
             .collect();
         let forecast = Forecast::fit(&self.curves);
-        self.chosen.clear();
+        let mut all = Vec::new();
         for rung in (0..self.curves.targets().len() - 1).rev() {
             let numbers = || self.curves.recent(rung).chain(others.iter().copied());
             let cohort_of = |number| self.curves.cohort(number, rung);
@@ -151,11 +161,20 @@ impl Auto {
                     .filter_map(|number| ranking.entry(number));
                 // No other cohort can show that the best trial of this one is bad.
                 let best_continues = best_continues || cohorts.len() > 1;
-                chosen.extend(entries.filter(|entry| ranking.continues(*entry, best_continues)));
+                let continues = |entry: &Entry| {
+                    (self.is_finishing && entry.rank != u64::MAX)
+                        || ranking.continues(*entry, best_continues)
+                };
+                chosen.extend(entries.filter(continues));
             }
-            self.chosen
-                .extend(chosen.iter().map(|entry| (rung, entry.number)));
+            all.extend(chosen.into_iter().map(|entry| (rung, entry)));
         }
+
+        if self.is_finishing {
+            all.sort_by_key(|(_, entry)| entry.rank);
+        }
+        let numbers = all.into_iter().map(|(rung, entry)| (rung, entry.number));
+        self.chosen = numbers.collect();
     }
 }
 

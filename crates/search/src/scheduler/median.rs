@@ -90,7 +90,9 @@ impl Median {
                 Verdict::Continue
             }
             // `Scheduler::observe` replaces them by `Observed`.
-            Event::Violated { .. } | Event::ObservedAll { .. } => Verdict::Continue,
+            Event::Violated { .. } | Event::ObservedAll { .. } | Event::Timed { .. } => {
+                Verdict::Continue
+            }
         }
     }
 

@@ -84,7 +84,9 @@ impl Pasha {
                 }
                 return verdict;
             }
-            Event::Created { .. } | Event::ObservedAll { .. } => return verdict,
+            Event::Created { .. } | Event::ObservedAll { .. } | Event::Timed { .. } => {
+                return verdict;
+            }
         };
         if !self.all_open() {
             self.record_value(number, at, value);

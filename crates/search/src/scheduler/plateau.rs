@@ -67,7 +67,7 @@ impl Plateau {
                 self.trials.insert(*number, ended);
             }
             // `Scheduler::observe` replaces them by `Observed`.
-            Event::Violated { .. } | Event::ObservedAll { .. } => {}
+            Event::Violated { .. } | Event::ObservedAll { .. } | Event::Timed { .. } => {}
         }
         Verdict::Continue
     }

@@ -96,7 +96,9 @@ impl Stopping {
                 Verdict::Continue
             }
             // `Scheduler::observe` replaces them by `Observed`.
-            Event::Violated { .. } | Event::ObservedAll { .. } => Verdict::Continue,
+            Event::Violated { .. } | Event::ObservedAll { .. } | Event::Timed { .. } => {
+                Verdict::Continue
+            }
         }
     }
 

@@ -67,7 +67,7 @@ impl Wilcoxon {
             Event::Observed { number, at, value } => return self.take_value(*number, *at, *value),
             Event::Ended { number, ending } => self.end(*number, *ending),
             // `Scheduler::observe` replaces them by `Observed`.
-            Event::Violated { .. } | Event::ObservedAll { .. } => {}
+            Event::Violated { .. } | Event::ObservedAll { .. } | Event::Timed { .. } => {}
         }
         Verdict::Continue
     }

@@ -10,6 +10,7 @@
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::Rng;
 
+use super::cost::CostModel;
 use super::failures::FailureModel;
 use super::posterior::Posterior;
 use super::region::Region;
@@ -68,26 +69,33 @@ impl<F: Fn(&[f64]) -> f64> Acquisition for F {
     }
 }
 
-/// For one objective: the expected improvement times the probability that the trial does not fail.
+/// For one objective: the expected improvement times the probability that the trial does not fail,
+/// weighed against its cost.
 pub(super) struct Improvement<'p> {
     pub(super) posterior: &'p Posterior<'p>,
     pub(super) failures: Option<&'p FailureModel<'p>>,
+    pub(super) cost: Option<&'p CostModel<'p>>,
 }
 
 impl Acquisition for Improvement<'_> {
     fn score(&self, point: &[f64]) -> f64 {
         let log = self.posterior.log_expected_improvement(point);
-        self.failures
-            .map_or(log, |failures| log + failures.log_success(point))
+        let of_failures = self.failures.map(|failures| failures.log_success(point));
+        let of_cost = self.cost.map(|cost| cost.log_weight(point));
+        let terms = of_failures.into_iter().chain(of_cost);
+        terms.fold(log, |sum, term| sum + term)
     }
 
     fn score_and_gradient(&self, point: &[f64]) -> Option<(f64, Vec<f64>)> {
         let (mut log, mut gradient) = self.posterior.improvement_and_gradient(point);
-        if let Some(failures) = self.failures {
-            let (log_success, by_failures) = failures.log_success_and_gradient(point);
-            log += log_success;
-            for (sum, by_failures) in gradient.iter_mut().zip(by_failures) {
-                *sum += by_failures;
+        let of_failures = self
+            .failures
+            .map(|model| model.log_success_and_gradient(point));
+        let of_cost = self.cost.map(|model| model.log_weight_and_gradient(point));
+        for (term, slopes) in of_failures.into_iter().chain(of_cost) {
+            log += term;
+            for (sum, slope) in gradient.iter_mut().zip(slopes) {
+                *sum += slope;
             }
         }
         Some((log, gradient))

@@ -78,6 +78,7 @@ pub(super) fn model<'a>(context: &Context<'a>) -> Model<'a> {
         points,
         outputs,
         failures,
+        cost: None,
         region: None,
     }
 }

@@ -62,6 +62,7 @@ fn sort(
 ) -> (Vec<Vec<u32>>, Vec<u32>) {
     let space = Space::new(vec![]).unwrap();
     let context = Context {
+        seconds: &std::collections::BTreeMap::new(),
         space: &space,
         axes: &Axes::of(&space),
         goal: multi_objective.goals[0],
