@@ -109,7 +109,7 @@ fn normalize<const D: usize>(
 
 /// The number of channels.
 #[derive(Clone, Copy)]
-struct Channels(usize);
+pub(super) struct Channels(pub usize);
 
 impl Channels {
     /// The length of a loop: a multiple of the channels.
@@ -118,14 +118,14 @@ impl Channels {
     }
 
     /// One value per channel, repeated to the length of a run.
-    fn each(self, value: impl Fn(usize) -> f32) -> Vec<f32> {
+    pub fn each(self, value: impl Fn(usize) -> f32) -> Vec<f32> {
         (0..self.run()).map(|at| value(at % self.0)).collect()
     }
 
     /// For each channel, the sums of the two values that `terms` computes from `x - mean` and
     /// `other`.
     #[inline(always)]
-    fn sums(
+    pub fn sums(
         self,
         [x, other]: [&[f32]; 2],
         mean: &[f32],
@@ -154,7 +154,7 @@ impl Channels {
     }
 
     /// `(x - mean) / deviation * gamma + beta`, rounded after each operation.
-    fn normalized(self, x: &[f32], [gamma, beta, mean, deviation]: &[Vec<f32>; 4]) -> Vec<f32> {
+    pub fn normalized(self, x: &[f32], [gamma, beta, mean, deviation]: &[Vec<f32>; 4]) -> Vec<f32> {
         let run = self.run();
         generate(
             x.len(),

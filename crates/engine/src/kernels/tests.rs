@@ -121,6 +121,41 @@ proptest! {
     }
 
     #[test]
+    fn a_conv_block_equals_its_layers(
+        [images, inputs, outputs] in [1usize..20, 1..35, 1..35], padding in 0usize..3, [height, width] in [2usize..8, 2..8],
+    ) {
+        let config = Conv2dConfig::new([inputs, outputs], [2 * padding + 1; 2]);
+        let mut conv = config.with_padding(PaddingConfig2d::Explicit(padding, padding, padding, padding)).init(&device());
+        conv.weight = Param::from_tensor(numbers(conv.weight.val().dims(), 2).div_scalar(4.0));
+        conv.bias = Some(parameter(outputs, 3));
+        // Half of the gammas are negative.
+        let [gamma, beta] = [4, 5].map(|seed| parameter(outputs, seed));
+        let pool = MaxPool2dConfig::new([2, 2]).with_strides([2, 2]).init();
+        let x = numbers([images, inputs, height, width], 0);
+        let norm = |fixed| Normalization { gamma: gamma.val(), beta: beta.val(), fixed, epsilon: 1e-5 };
+        let normalized = |x| batch_norm_train(conv2d(&conv, x), gamma.val(), beta.val(), 1e-5);
+
+        let ours = |x| conv_block(&conv, norm(None), x).0;
+        let trained = (conv.weight.clone(), gamma.clone(), beta.clone());
+        check(&trained, x.clone(), ours, |x| max_pool2d(&pool, normalized(x).0));
+        let ours = |x| conv_block(&conv, Normalization::none(&conv), x).0;
+        check(&conv, x.clone(), ours, |x| max_pool2d(&pool, conv2d(&conv, x)));
+
+        let [mean, variance] = normalized(x.clone()).1;
+        for (found, expected) in conv_block(&conv, norm(None), x.clone()).1.into_iter().zip([&mean, &variance]) {
+            let errors = values((found - expected.clone()) / expected.clone().abs().add_scalar(1.0));
+            prop_assert!(errors.iter().all(|error| error.abs() < 1e-5), "{errors:?}");
+        }
+
+        // Predictions have the bits of the layers, so stored models predict as they always have.
+        let deviation = variance.clone().add_scalar(1e-5).sqrt();
+        let found = conv_block(&conv, norm(Some([mean.clone(), deviation].map(values))), x.clone()).0;
+        let parameters = [gamma.val().inner(), beta.val().inner(), mean, variance];
+        let expected = max_pool2d(&pool, batch_norm_inference(conv2d(&conv, x).inner(), parameters, 1e-5));
+        prop_assert_eq!(values(found), values(expected));
+    }
+
+    #[test]
     fn max_pool2d_equals_burns(
         shape in [1usize..3, 1..20, 3..9, 3..9], kernel in [1usize..4, 1..4], stride in [1usize..4, 1..4], has_ties: bool,
     ) {

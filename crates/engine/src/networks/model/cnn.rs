@@ -10,7 +10,9 @@ use burn::tensor::{Device, Tensor};
 
 use super::ActivationLayer;
 use super::norm::Norm;
-use crate::kernels::{conv2d, dropout, flatten_images, linear, max_pool2d};
+use crate::kernels::{
+    conv_block, conv2d, dropout, flatten_images, has_conv_block, linear, max_pool2d,
+};
 use crate::networks::net::{Net, Pass};
 
 /// Sizes of a [`Cnn`].
@@ -84,6 +86,29 @@ impl CnnConfig<'_> {
     }
 }
 
+impl ConvBlock {
+    fn forward(&self, x: Tensor<4>, pass: &mut Pass) -> Tensor<4> {
+        // If the activation is monotonic, pooling first gives the same values with a quarter of
+        // the work.
+        let pools_first = self.pool.is_some() && self.activation.is_monotonic();
+        if pools_first
+            && has_conv_block(&self.conv, &x)
+            && let Some(norm) = self.norm.in_block(&self.conv, x.device().is_autodiff())
+        {
+            let (pooled, statistics) = conv_block(&self.conv, norm, x);
+            pass.statistics.extend(statistics);
+            return self.activation.forward(pooled);
+        }
+
+        let x = self.norm.forward(conv2d(&self.conv, x), pass);
+        match &self.pool {
+            Some(pool) if pools_first => self.activation.forward(max_pool2d(pool, x)),
+            Some(pool) => max_pool2d(pool, self.activation.forward(x)),
+            None => self.activation.forward(x),
+        }
+    }
+}
+
 impl Net for Cnn {
     type Input = Tensor<2>;
 
@@ -92,16 +117,7 @@ impl Net for Cnn {
         let [channels, height, width] = self.image;
         let mut x = x.reshape([rows, channels, height, width]);
         for block in &self.blocks {
-            x = block.norm.forward(conv2d(&block.conv, x), pass);
-            // If the activation is monotonic, pooling first gives the same values with a quarter of
-            // the work.
-            x = match &block.pool {
-                Some(pool) if block.activation.is_monotonic() => {
-                    block.activation.forward(max_pool2d(pool, x))
-                }
-                Some(pool) => max_pool2d(pool, block.activation.forward(x)),
-                None => block.activation.forward(x),
-            };
+            x = block.forward(x, pass);
         }
         let x = linear(&self.dense, flatten_images(x));
         let x = dropout(&self.dropout, self.activation.forward(x));

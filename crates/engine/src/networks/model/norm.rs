@@ -5,12 +5,14 @@
 
 use bonfire_spec::spec::Norm as NormSpec;
 use burn::module::{Initializer, Module, Param};
+use burn::nn::conv::Conv2d;
 use burn::nn::{GroupNorm, GroupNormConfig, LayerNorm, LayerNormConfig};
 use burn::tensor::{Device, Tensor};
 
 use crate::device::half::in_f32;
+use crate::device::read::read_floats;
 use crate::kernels;
-use crate::kernels::{batch_norm_inference, batch_norm_train, group_norm};
+use crate::kernels::{Normalization, batch_norm_inference, batch_norm_train, group_norm};
 use crate::networks::net::Pass;
 
 /// Added to variances. burn's layers have the same default.
@@ -91,6 +93,28 @@ impl Norm {
             group_norm: (norm == NormSpec::Layer)
                 .then(|| GroupNormConfig::new(1, channels).init(device)),
         }
+    }
+
+    /// This normalisation as a part of a block's kernel. `None` if the kernel cannot compute it.
+    pub fn in_block(&self, conv: &Conv2d, is_training: bool) -> Option<Normalization> {
+        let Some(norm) = &self.batch_norm else {
+            return self.is_none().then(|| Normalization::none(conv));
+        };
+        let fixed = if is_training {
+            None
+        } else {
+            let deviation = norm.running_var.val().add_scalar(EPSILON).sqrt();
+            Some([
+                read_floats(norm.running_mean.val()).ok()?,
+                read_floats(deviation).ok()?,
+            ])
+        };
+        Some(Normalization {
+            gamma: norm.gamma.val(),
+            beta: norm.beta.val(),
+            fixed,
+            epsilon: EPSILON as f32,
+        })
     }
 
     pub fn is_none(&self) -> bool {
