@@ -49,7 +49,7 @@ def write_spec(folder: Path, kind: str) -> Path:
     """
     data: dict[str, Any] = {"label": "label", "split": {"train": 0.4, "valid": 0.05, "test": 0.55}}
     task = "classification"
-    if kind == "transformer":
+    if kind in ("transformer", "llama"):
         (folder / "text.txt").write_bytes(
             (DATA / "moby_dick.txt").read_bytes()[:3_700].decode(errors="ignore").encode()
         )

@@ -320,6 +320,10 @@ async fn write_model(
         (WeightsFormat::Pytorch, Some("trees")) => {
             return Err(Error::invalid("PyTorch has no trees").hint("use --format onnx"));
         }
+        (WeightsFormat::Pytorch | WeightsFormat::Onnx, Some("llama")) => {
+            let failure = Error::invalid("a llama does not have this format");
+            return Err(failure.hint("use --format transformers"));
+        }
         (WeightsFormat::Pytorch | WeightsFormat::Onnx, _)
             if matches!(description.output, Some(OutputShape::NextToken { .. })) =>
         {

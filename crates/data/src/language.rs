@@ -66,11 +66,24 @@ impl TextFiles {
 }
 
 impl TextFormat {
+    /// For a model that has learnt one long text, which has no special tokens and no end.
+    ///
+    /// # Errors
+    /// The tokenizer is invalid.
+    pub fn of_tokenizer(json: &str) -> Result<TextFormat, String> {
+        Ok(TextFormat {
+            tokenizer: tokenizers::from_str(json)
+                .map_err(|e| format!("tokenizer.json cannot be read: {e}"))?,
+            template: None,
+            start: Vec::new(),
+            ends: Vec::new(),
+        })
+    }
+
     /// # Errors
     /// The tokenizer or the template is invalid, or no token ends a text.
     pub fn new(files: &TextFiles) -> Result<TextFormat, String> {
-        let tokenizer = tokenizers::from_str(&files.tokenizer)
-            .map_err(|e| format!("tokenizer.json cannot be read: {e}"))?;
+        let tokenizer = TextFormat::of_tokenizer(&files.tokenizer)?.tokenizer;
         let start = tokenizer
             .get_post_processor()
             .single()
@@ -142,7 +155,7 @@ impl TextFormat {
             .unwrap_or_default()
     }
 
-    fn encode(&self, text: &str) -> Result<Vec<u32>, String> {
+    pub(crate) fn encode(&self, text: &str) -> Result<Vec<u32>, String> {
         let options = EncodeOptions::no_specials().without_truncation();
         let mut tokens = Vec::new();
         let encoded = self.tokenizer.encode_into(text, &options, &mut tokens);

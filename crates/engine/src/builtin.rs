@@ -112,6 +112,15 @@ pub fn build_network(config: &TrainerConfig<'_>) -> Result<Box<dyn GradientTrain
             check_dropout(*dropout).map_err(refuse)?;
             build_trainer(config, loss_function, device, |d| model.init(d))?
         }
+        ModelSpec::Llama { .. } => {
+            let context = context_length(config.input).map_err(refuse)?;
+            let sizes = config.spec.model.llama(context as u32);
+            let sizes = sizes
+                .filter(|sizes| config.output.is_text() && sizes.vocabulary as usize == outputs);
+            let sizes =
+                sizes.ok_or_else(|| refuse("it only predicts the next token".to_owned()))?;
+            crate::pretrained::build_llama(&sizes, config, loss_function, device)?
+        }
         ModelSpec::Pretrained(model) => {
             check_dropout(model.dropout).map_err(refuse)?;
             crate::pretrained::build(model, config, loss_function, device)?
@@ -186,6 +195,7 @@ fn check_layers(model: &ModelSpec, input: &InputShape, outputs: usize) -> Result
     let (widths, problem) = match model {
         ModelSpec::Trees(_)
         | ModelSpec::Linear
+        | ModelSpec::Llama { .. }
         | ModelSpec::Pretrained(_)
         | ModelSpec::Custom { .. }
         | ModelSpec::Noop { .. } => (vec![], None),

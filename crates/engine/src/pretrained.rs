@@ -1,5 +1,6 @@
 //! Pretrained models: a published network, the body, with a new linear layer on top of it, the
-//! head. A language model is a published decoder, with or without adapters.
+//! head. A language model is a published decoder, with or without adapters. A `llama` is the same
+//! decoder with random weights.
 //!
 //! Checkpoints have the tensors that are trained, by their paths here. [`export`] writes all
 //! tensors under their published names.
@@ -14,15 +15,16 @@ mod vision;
 
 use bonfire_spec::BatchInput;
 use bonfire_spec::dataset::InputShape;
-use bonfire_spec::network::{Architecture, Embeddings, Encoder};
+use bonfire_spec::network::{Architecture, Decoder as Sizes, Embeddings, Encoder};
 use bonfire_spec::spec::{DeviceSpec, Precision, PretrainedSpec, TrainedPart};
 use burn::module::{Initializer, Module, ModuleDisplay};
 use burn::nn::{Dropout, DropoutConfig, Linear, LinearConfig};
 use burn::tensor::{Device, FloatDType, Tensor};
+use bytes::Bytes;
 
 pub use self::classifier::classifier_weights;
 use self::decoder::files::DecoderFile;
-pub use self::decoder::files::{adapter_weights, merged_weights};
+pub use self::decoder::files::{adapter_weights, merged_weights, with_tokenizer};
 pub(crate) use self::decoder::{Decoder, Parameters};
 use self::published::PublishedFile;
 pub use self::published::{export, head_of, merge_shards, random_weights, tokenizer_of};
@@ -167,26 +169,9 @@ pub(crate) fn build(
             problem: "its files were not uploaded; submit the spec with bonfire run".to_owned(),
         })?;
     if let Some(sizes) = config.spec.model.decoder() {
-        if device::is_cpu(&device) {
-            check_processor()?;
-        }
-        let format = half::format(config.spec.train.precision, &device);
-        let format = format.map_err(|problem| TrainError::Unsupported {
-            model: "pretrained",
-            problem,
-        })?;
-        let parameters = config
-            .spec
-            .model
-            .lora()
-            .map_or(Parameters::All, Parameters::NewAdapters);
-        let decoder = Decoder::open(
-            sizes,
-            &config.pretrained,
-            parameters,
-            format.unwrap_or(FloatDType::F32),
-            &device,
-        )?;
+        let lora = config.spec.model.lora();
+        let parameters = lora.map_or(Parameters::All, Parameters::NewAdapters);
+        let decoder = open_decoder(sizes, &config.pretrained, parameters, config, &device)?;
         return build_trainer(config, loss_function, device, |_| decoder);
     }
 
@@ -216,14 +201,49 @@ pub(crate) fn build(
     })
 }
 
+/// Builds the trainer of a decoder with random weights.
+///
+/// # Errors
+/// The device cannot compute it.
+pub(crate) fn build_llama(
+    sizes: &Sizes,
+    config: &TrainerConfig<'_>,
+    loss_function: LossFunction,
+    device: Device,
+) -> Result<Box<dyn GradientTrainer>, TrainError> {
+    let file = decoder::files::random(sizes, config.spec.train.seed).into();
+    let decoder = open_decoder(sizes, &file, Parameters::All, config, &device)?;
+    drop(file);
+    build_trainer(config, loss_function, device, |_| decoder)
+}
+
+fn open_decoder(
+    sizes: &Sizes,
+    file: &Bytes,
+    parameters: Parameters,
+    config: &TrainerConfig<'_>,
+    device: &Device,
+) -> Result<Decoder, TrainError> {
+    if device::is_cpu(device) {
+        check_processor()?;
+    }
+    let format = half::format(config.spec.train.precision, device);
+    let format = format.map_err(|problem| TrainError::Unsupported {
+        model: config.spec.model.kind(),
+        problem,
+    })?;
+    let format = format.unwrap_or(FloatDType::F32);
+    Ok(Decoder::open(sizes, file, parameters, format, device)?)
+}
+
 /// Checks that this processor can run a [`Decoder`].
 pub(crate) fn check_processor() -> Result<(), TrainError> {
     if has_vectors() {
         return Ok(());
     }
     Err(TrainError::Unsupported {
-        model: "pretrained",
-        problem: "a language model needs a processor with AVX2 or NEON".to_owned(),
+        model: "language",
+        problem: "it needs a processor with AVX2 or NEON".to_owned(),
     })
 }
 

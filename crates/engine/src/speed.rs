@@ -28,6 +28,8 @@ pub fn operations_per_second(spec: &Spec) -> Result<f64, TrainError> {
         | ModelSpec::Pretrained(_)
         | ModelSpec::Custom { .. }
         | ModelSpec::Noop { .. } => "mlp",
+        // The measurement predicts a value, which a llama cannot.
+        ModelSpec::Llama { .. } => "transformer",
         model => model.kind(),
     };
 

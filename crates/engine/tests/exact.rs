@@ -8,7 +8,7 @@ use bonfire_engine::{GradientTrainer, Saved, SavedError, ShardGradient, StepRepo
 use bonfire_spec::spec::{ModelSpec, OptimizerKind};
 use safetensors::SafeTensors;
 
-use crate::support::{Toy, every_model, lock_training, mlp, saved};
+use crate::support::{Toy, every_model, llama, lock_training, mlp, saved};
 
 /// The result of twelve steps: weights and optimiser state, the reports, and the metrics of an
 /// evaluation.
@@ -69,7 +69,11 @@ fn a_snapshot_does_not_change_when_training_continues() {
     }
 
     for toy in every_model().into_iter().chain([wide]) {
-        for optimizer in [OptimizerKind::Adamw, OptimizerKind::Sgd] {
+        for optimizer in [
+            OptimizerKind::Adamw,
+            OptimizerKind::Sgd,
+            OptimizerKind::Muon,
+        ] {
             let toy = toy.clone().with_optimizer(optimizer, 0.9);
             let mut trainer = toy.build();
             toy.train(&mut *trainer, 0..3, 1);
@@ -99,7 +103,8 @@ fn a_snapshot_does_not_change_when_training_continues() {
 #[test]
 fn every_model_and_optimizer_resumes_exactly() {
     let _lock = lock_training();
-    for toy in every_model() {
+    for toy in every_model().into_iter().chain([llama()]) {
+        check_resume(&toy.clone().with_optimizer(OptimizerKind::Muon, 0.9));
         check_resume(&toy.clone().with_optimizer(OptimizerKind::Adamw, 0.9));
         check_resume(&toy.clone().with_optimizer(OptimizerKind::Adam, 0.9));
         check_resume(&toy.clone().with_optimizer(OptimizerKind::Sgd, 0.9));

@@ -7,7 +7,7 @@ use bonfire_engine::{InputShape, set_threads, threads};
 use bonfire_spec::spec::{DeviceSpec, ModelSpec, Precision};
 
 use crate::autocast::cases::cases;
-use crate::support::{Toy, classes, every_model, lock_training, noise, saved, toy};
+use crate::support::{Toy, classes, every_model, llama, lock_training, noise, saved, toy};
 
 const THREADS_MAX: usize = 8;
 
@@ -41,6 +41,7 @@ fn enlarged(mut toy: Toy) -> Toy {
     match &mut toy.spec.model {
         ModelSpec::Mlp { hidden, .. } => *hidden = vec![300, 300],
         ModelSpec::Transformer { width, .. } => *width = 24,
+        ModelSpec::Llama { width, .. } => *width = 108,
         _ => {}
     }
     toy
@@ -51,7 +52,7 @@ fn built_in_networks_keep_their_bits() {
     let _lock = lock_training();
     let small = every_model().into_iter().map(|toy| (toy, 2));
     let large = every_model().into_iter().map(|toy| (enlarged(toy), 1));
-    for (toy, shards) in small.chain(large) {
+    for (toy, shards) in small.chain(large).chain([(enlarged(llama()), 1)]) {
         check_changing_threads(&format!("{:?}", toy.spec.model), |change| {
             let mut trainer = toy.build();
             let mut reports = Vec::new();

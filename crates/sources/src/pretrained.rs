@@ -5,6 +5,7 @@ mod folders;
 mod hub;
 mod settings;
 mod source;
+mod tokenizer;
 
 use std::path::Path;
 
@@ -18,11 +19,10 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::network::{
     Architecture, CONFIG, ConfigFiles, GENERATION_CONFIG, Network, NetworkInput, TOKENIZER_CONFIG,
 };
-use bonfire_domain::spec::{ModelSpec, Precision, PretrainedSpec, Problem, TrainedPart};
+use bonfire_domain::spec::{ModelSpec, Precision, PretrainedSpec, Problem, TrainedPart, llama};
 
 pub use self::examples::ExampleSummary;
 pub use self::folders::FolderNetworks;
-use self::hub::Snapshot;
 use self::source::{NetworkFile, Source, damaged};
 
 const TOKENIZER: &str = "tokenizer.json";
@@ -66,6 +66,12 @@ pub async fn find(file: &SpecFile, reporter: Reporter) -> Result<WithNetwork, Er
         .await
         .map_err(|failure| at("model.name", failure))?;
     }
+    let read_tokenizer = tokenizer::read(file, reporter).await;
+    let (tokenizer, content) = read_tokenizer
+        .map_err(|failure| at(llama::TOKENIZER, failure))?
+        .unzip();
+    found.spec.model.set_tokenizer(tokenizer);
+    files.extend(content);
     for (column, embedding) in found.spec.data.iter_mut().flat_map(|data| &mut data.embed) {
         let mut model = embedding.as_model();
         let read = read(&mut model, file.folder(), precision, false, reporter).await;
@@ -115,20 +121,8 @@ async fn read(
     is_language_model: bool,
     reporter: Reporter,
 ) -> Result<Vec<NetworkFile>, Error> {
-    let (name, revision) = model.name.split_once('@').unwrap_or((&model.name, "main"));
-    let source = match folder.join(&model.name) {
-        path if path.is_dir() => Source::Folder(path),
-        _ if hub::is_name(name) && hub::is_name(revision) => {
-            Source::Hub(Box::new(Snapshot::find(name, revision, reporter).await?))
-        }
-        path => {
-            let text = format!(
-                "there is no folder {}, and this is no name of the hub",
-                path.display()
-            );
-            return Err(Error::invalid(text).hint("such a name is timm/resnet18.a1_in1k"));
-        }
-    };
+    let name = model.name.split('@').next().unwrap_or_default();
+    let source = Source::open(&model.name, folder, reporter).await?;
 
     let lacks = |file: &str| Error::invalid(format!("{name} has no {file}"));
     let configs = source.configs().await?;

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::Digest;
 use crate::network::{ImagePreprocessing, Network, NetworkInput};
+use crate::spec::llama::TokenizerFile;
 use crate::spec::{
     ColumnKind, Embedding, Missing, Separate, Spec, Split, SplitBy, Task, is_default,
 };
@@ -167,7 +168,7 @@ pub enum OutputShape {
     Value { mean: f64, std: f64 },
     /// Logits over [`VOCABULARY`] for each position of the window.
     NextByte,
-    /// Logits over the vocabulary of a pretrained language model, for each position that has
+    /// Logits over the vocabulary of a tokenizer, for each position that has
     /// [`HAS_TARGET`].
     NextToken {
         vocabulary: u32,
@@ -228,6 +229,9 @@ pub struct Preparation {
     /// The pretrained network that determines the preprocessing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<Network>,
+    /// Divides the joined text of a language model, which is otherwise read as bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tokenizer: Option<TokenizerFile>,
     /// Whether the rows have the features that this network computes, instead of its input.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_features: bool,
@@ -287,6 +291,7 @@ impl Preparation {
                 license: None,
                 ..network.clone()
             }),
+            tokenizer: spec.model.tokenizer(),
             has_features: spec.model.is_head(),
             for_trees: spec.model.is_trees() && spec.has_tree_inputs(),
             dates: data.date_columns().to_vec(),

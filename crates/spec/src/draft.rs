@@ -20,6 +20,7 @@ use crate::glob::escape;
 use crate::spec::{ColumnKind, Problem, Reading, Task, check};
 use crate::validate::{Rows, beside, not_used, own_columns, square_shape, validate};
 use choose::{Choice, ChosenInput, choose, has_other_language};
+use networks::CONTEXT;
 pub use text::quoted;
 use text::{comment, name_of};
 
@@ -110,9 +111,13 @@ pub fn draft(table: &DataTable<'_>, label: Option<&str>) -> Result<Draft, DraftE
     };
     let has_pixels =
         matches!(choice.input, ChosenInput::Image(column) if !column.has_encoded_images());
-    let batch = networks::batch(table.rows_expected, |batch| {
-        !has_pixels || valid_text(batch).is_ok()
-    });
+    let batch = if choice.task == Task::LanguageModel {
+        networks::TEXT_BATCH
+    } else {
+        networks::batch(table.rows_expected, |batch| {
+            !has_pixels || valid_text(batch).is_ok()
+        })
+    };
     Ok(Draft {
         name: name_of(table.title),
         label: choice.label.map(|label| label.name.clone()),
@@ -225,7 +230,7 @@ fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
                 "bytes"
             };
             line(format!(
-                "  text: {{ column: {column}, context: 128 }} # the column with the text, and how many {unit} of it are read"
+                "  text: {{ column: {column}, context: {CONTEXT} }} # the column with the text, and how many {unit} of it are read"
             ));
         }
     }
@@ -285,9 +290,9 @@ fn write(table: &DataTable<'_>, choice: &Choice<'_>, batch: u64) -> String {
             let (name, note) = text_network(column, "from huggingface.co, or a folder");
             head((name, note.as_str()))
         }
-        // The rows of a language model are lines, which do not show the number of its steps.
-        ChosenInput::Text(_) => {
-            networks::from_scratch("model: { kind: transformer }", 3, &objective)
+        ChosenInput::Text(column) => {
+            let per_row = column.bytes.unwrap_or(0) as f64 / table.rows.count().max(1) as f64;
+            networks::language_model((per_row * table.rows_expected as f64) as u64)
         }
     });
 

@@ -18,6 +18,7 @@ MODELS = {
     "regression": ["model.hidden=[100,7]", "model.activation=tanh", "data.batch=33"],
     "cnn": ["model.channels=[7,10]", "model.hidden=33", "model.norm=batch", "model.activation=tanh", "data.batch=131"],
     "transformer": ["model.layers=1", "model.width=33", "model.heads=3", "data.batch=33"],
+    "llama": ["model.layers=1", "model.width=30", "model.heads=3", "data.batch=5"],
     "resnet": ["data.batch=7", "data.split={train: 0.6, valid: 0.2, test: 0.2}", "optimizer.body_lr=0.02"],
     "bert": ["data.batch=35", "optimizer.body_lr=0.02"],
     "mistral": ["model.lora.rank=3", "optimizer.lr=0.2"],
@@ -79,7 +80,7 @@ class TrialRunner:
 
     def remove_dropout(self):
         """A GPU draws other numbers than the CPU."""
-        if self.kind not in ("linear", "custom", *DECODERS):
+        if self.kind not in ("linear", "llama", "custom", *DECODERS):
             self.settings.append("model.dropout=0")
         if self.kind == "bert":
             config = self.machine.folder / "bert/config.json"

@@ -17,6 +17,8 @@ TRUE_F32 = ARITHMETICS["f32"]
 
 
 def dropout(kind):
+    if kind == "llama":
+        return "optimizer.kind=muon"  # it has no dropout
     return "model.lora.dropout=0.1" if kind in DECODERS else "model.dropout=0.1"
 
 
@@ -32,7 +34,8 @@ def test_a_trial_has_the_numbers_of_the_cpu(tmp_path, kind, name):
 
 
 @pytest.mark.parametrize(
-    ("kind", "precision"), [("mlp", "f32"), ("cnn", "bf16"), ("transformer", "f16"), ("qwen2", "bf16")]
+    ("kind", "precision"),
+    [("mlp", "f32"), ("cnn", "bf16"), ("transformer", "f16"), ("qwen2", "bf16"), ("llama", "f32")],
 )
 def test_a_killed_trial_ends_with_the_same_bits(tmp_path, kind, precision):
     """With dropout and AdamW. Each of the three processes has another order of blocks, warps and streams."""
@@ -69,6 +72,17 @@ def test_two_gpus_end_with_the_bits_of_one(tmp_path, kind, precision):
     alone = runner.on_gpu()
     assert runner.on_gpu("resources.workers=2").bits() == alone.bits()
     assert "2 of them exchange through shared memory" in runner.machine.output("trial", "logs", "last")
+
+
+@pytest.mark.parametrize("kind", ["llama", "cnn"])
+def test_muon_has_the_numbers_of_the_cpu_and_the_same_bits_on_two_gpus(tmp_path, kind):
+    # With this eps, AdamW does not magnify the gradients that are only rounding.
+    settings = ["optimizer={kind: muon, eps: 1e-3}", "train.virtual_shards=2", "train.log_every=1"]
+    runner = TrialRunner(tmp_path, "75,75", kind, *settings, f"data.batch={16 if kind == 'llama' else 202}")
+    runner.remove_dropout()
+    alone = runner.on_gpu()
+    assert runner.on_gpu("resources.workers=2").bits() == alone.bits()
+    runner.check_against_cpu(alone, TRUE_F32)
 
 
 def test_a_batch_of_several_passes_has_the_numbers_of_the_cpu(tmp_path):

@@ -23,7 +23,9 @@ impl Mismatch {
     pub fn of(row: &SweepRow, spec: &Spec) -> Mismatch {
         Mismatch {
             sweep: row.sweep.clone(),
-            allows_warm_start: spec.trains_network() && !spec.tunes_language_model(),
+            allows_warm_start: spec.trains_network()
+                && !spec.tunes_language_model()
+                && spec.model.tokenizer_name().is_none(),
             rows: None,
             settings: Vec::new(),
         }

@@ -76,6 +76,7 @@ impl TestDataset {
             has_dates_version_2: false,
             weight: None,
             network: None,
+            tokenizer: None,
             has_features: false,
             embed: std::collections::BTreeMap::new(),
             image: None,

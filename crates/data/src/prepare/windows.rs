@@ -1,11 +1,14 @@
 //! Language models: all texts in file order, joined by line feeds, are cut into windows of
-//! `context` + 1 bytes that begin `context` bytes apart.
+//! `context` + 1 tokens that begin `context` tokens apart. Without a tokenizer, these are bytes.
 //!
-//! The first bytes are for training, the next ones for validation, and the last ones for testing.
+//! The first tokens are for training, the next ones for validation, and the last ones for testing.
 //! No window crosses a boundary.
 
-use bonfire_spec::dataset::{DatasetManifest, Encoding, InputShape, OutputShape, PreparedManifest};
+use bonfire_spec::dataset::{
+    DatasetManifest, Encoding, HAS_TARGET, InputShape, OutputShape, PreparedManifest,
+};
 use bonfire_spec::spec::{Missing, Separate, TEST};
+use rayon::prelude::*;
 
 use super::columns::{same_columns, text_column};
 use super::part::{ChecksumBlobs, PartWriter};
@@ -15,6 +18,10 @@ use crate::block::Values;
 use crate::block_reader::BlockReader;
 use crate::error::DataError;
 use crate::import::Progress;
+use crate::language::TextFormat;
+
+/// A tokenizer gets pieces of about this length, which threads share.
+const PIECE_BYTES: usize = 1 << 16;
 
 pub(super) fn prepare(
     job: &PrepareRequest<'_>,
@@ -30,12 +37,13 @@ pub(super) fn prepare(
         ));
     };
     let column = text_column(dataset, &text.column, text.context)?;
-    let row_bytes = text
-        .context
-        .checked_add(1)
+    let tokens = Tokens::of(job)?;
+    let window = text.context.saturating_add(1);
+    let row_bytes = window
+        .checked_mul(tokens.bytes() as u32)
         .ok_or_else(|| DataError::request("text.context: too large"))?;
-    let bytes = count(job, column, progress)?;
-    let mut shares = preparation.split.byte_shares(bytes);
+    let total = tokens.count(job, column, progress)?;
+    let mut shares = preparation.split.byte_shares(total);
     let mut others = Vec::new();
     for rows in job.separate(separate) {
         let column = same_columns(dataset, &rows, &[column])?[0];
@@ -44,27 +52,28 @@ pub(super) fn prepare(
         } else {
             &mut shares.valid
         };
-        *share = count(&rows.job, column, progress)?;
+        *share = tokens.count(&rows.job, column, progress)?;
         others.push((rows, column));
     }
     let has_test = preparation.has_test_rows();
-    for (name, bytes) in [
+    for (name, count) in [
         ("train", shares.train),
         ("valid", shares.valid),
         ("test", shares.test),
     ] {
-        if bytes < u64::from(row_bytes) && (name != "test" || has_test) {
+        if count < u64::from(window) && (name != "test" || has_test) {
             let problem = format!(
-                "split: {name} gets {bytes} bytes, but a window needs {row_bytes} (text.context is {})",
+                "split: {name} gets {count} {}, but a window needs {window} (text.context is {})",
+                tokens.name(),
                 text.context
             );
             return Err(DataError::request(problem));
         }
     }
 
-    let [mut train, mut valid_windows, mut test] =
-        [shares.train, shares.valid, shares.test].map(|bytes| Windows::new(row_bytes, bytes));
-    scan(job, column, 1, progress, |text| {
+    let [mut train, mut valid_windows, mut test] = [shares.train, shares.valid, shares.test]
+        .map(|count| Windows::new(row_bytes, tokens.bytes(), count));
+    tokens.scan(job, column, 1, progress, |text| {
         let mut rest = train.add(out, text)?;
         if separate.valid.is_none() {
             rest = valid_windows.add(out, rest)?;
@@ -80,11 +89,27 @@ pub(super) fn prepare(
         } else {
             &mut valid_windows
         };
-        scan(&rows.job, *column, 1, progress, |text| {
+        tokens.scan(&rows.job, *column, 1, progress, |text| {
             windows.add(out, text)?;
             Ok(())
         })?;
     }
+
+    let column = text.column.clone();
+    let (output, encoding) = match preparation.tokenizer {
+        None => (OutputShape::NextByte, Encoding::Bytes { column }),
+        Some(tokenizer) => (
+            OutputShape::NextToken {
+                vocabulary: tokenizer.vocabulary,
+                is_plain_text: true,
+            },
+            Encoding::Tokens {
+                column,
+                context: text.context,
+                tokenizer: tokenizer.file.digest,
+            },
+        ),
+    };
     let mut checksums = ChecksumBlobs::new();
     Ok(PreparedManifest {
         key: preparation.key(),
@@ -92,7 +117,7 @@ pub(super) fn prepare(
         input: InputShape::Bytes {
             context: text.context,
         },
-        output: OutputShape::NextByte,
+        output,
         row_bytes,
         has_weights: false,
         train: train.writer.finish(out, &mut checksums)?,
@@ -102,34 +127,106 @@ pub(super) fn prepare(
         } else {
             None
         },
-        encodings: vec![Encoding::Bytes {
-            column: text.column.clone(),
-        }],
+        encodings: vec![encoding],
         checksums,
     })
 }
 
-/// Counts the bytes of the joined text.
-fn count(
-    job: &PrepareRequest<'_>,
-    column: usize,
-    progress: &mut dyn FnMut(Progress) -> bool,
-) -> Result<u64, DataError> {
-    let mut bytes = 0;
-    scan(job, column, 0, progress, |text| {
-        bytes += text.len() as u64;
-        Ok(())
-    })?;
-    Ok(bytes)
+/// How a text is stored.
+enum Tokens {
+    Bytes,
+    /// Each as an i32, like the examples of a pretrained model.
+    Of(Box<TextFormat>),
 }
 
-/// Calls `act` with the pieces of the joined text in order.
+impl Tokens {
+    fn of(job: &PrepareRequest<'_>) -> Result<Tokens, DataError> {
+        let Some(tokenizer) = job.preparation.tokenizer else {
+            return Ok(Tokens::Bytes);
+        };
+        let path = (job.blob)(&tokenizer.file.digest);
+        let json = std::fs::read_to_string(&path).map_err(|e| DataError::read(&path, e))?;
+        let format = TextFormat::of_tokenizer(&json).map_err(DataError::request)?;
+        Ok(Tokens::Of(Box::new(format)))
+    }
+
+    fn name(&self) -> &'static str {
+        match self {
+            Tokens::Bytes => "bytes",
+            Tokens::Of(_) => "tokens",
+        }
+    }
+
+    /// The size of one.
+    fn bytes(&self) -> usize {
+        match self {
+            Tokens::Bytes => 1,
+            Tokens::Of(_) => size_of::<i32>(),
+        }
+    }
+
+    fn count(
+        &self,
+        job: &PrepareRequest<'_>,
+        column: usize,
+        progress: &mut dyn FnMut(Progress) -> bool,
+    ) -> Result<u64, DataError> {
+        let mut count = 0;
+        self.scan(job, column, 0, progress, |stored| {
+            count += (stored.len() / self.bytes()) as u64;
+            Ok(())
+        })?;
+        Ok(count)
+    }
+
+    /// Calls `act` with the pieces of the joined text in order, as they are stored.
+    fn scan(
+        &self,
+        job: &PrepareRequest<'_>,
+        column: usize,
+        pass: u64,
+        progress: &mut dyn FnMut(Progress) -> bool,
+        mut act: impl FnMut(&[u8]) -> Result<(), DataError>,
+    ) -> Result<(), DataError> {
+        scan(job, column, pass, progress, |text| {
+            let Tokens::Of(format) = self else {
+                return act(text.as_bytes());
+            };
+            let encoded: Vec<_> = pieces(text)
+                .par_iter()
+                .map(|piece| format.encode(piece))
+                .collect();
+            for tokens in encoded {
+                let tokens = tokens.map_err(DataError::request)?.into_iter();
+                let marked = tokens.map(|token| token.cast_signed() | HAS_TARGET);
+                act(&marked.flat_map(i32::to_le_bytes).collect::<Vec<u8>>())?;
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Divides a text before line feeds that follow a letter, where no token goes on.
+fn pieces(text: &str) -> Vec<&str> {
+    let mut pieces = Vec::new();
+    let mut start = 0;
+    for (end, _) in text.match_indices('\n') {
+        if end - start >= PIECE_BYTES && text[..end].ends_with(char::is_alphanumeric) {
+            pieces.push(&text[start..end]);
+            start = end;
+        }
+    }
+    pieces.push(&text[start..]);
+    pieces
+}
+
+/// Calls `act` with the joined text of each block of rows.
 fn scan(
     job: &PrepareRequest<'_>,
     column: usize,
     pass: u64,
     progress: &mut dyn FnMut(Progress) -> bool,
-    mut act: impl FnMut(&[u8]) -> Result<(), DataError>,
+    mut act: impl FnMut(&str) -> Result<(), DataError>,
 ) -> Result<(), DataError> {
     let rows = job.dataset.rows;
     let mut blocks = BlockReader::new(job.dataset, job.blob, &[column]);
@@ -138,15 +235,17 @@ fn scan(
         let Some(Values::Texts(texts)) = Values::of(&batch, 0, 1) else {
             return Err(DataError::request("the text column is not stored as text"));
         };
+        let mut joined = String::new();
         for text in texts {
             if text.is_none() && job.preparation.missing == Missing::Drop {
                 continue;
             }
             if !std::mem::take(&mut is_first) {
-                act(b"\n")?;
+                joined.push('\n');
             }
-            act(text.unwrap_or("").as_bytes())?;
+            joined.push_str(text.unwrap_or(""));
         }
+        act(&joined)?;
         // Each of the two passes is half of the work.
         let done = pass * rows + first + batch.num_rows() as u64;
         report(progress, done / 2, rows)?;
@@ -159,18 +258,20 @@ struct Windows {
     writer: PartWriter,
     window: Vec<u8>,
     size: usize,
+    token_bytes: usize,
     /// Bytes of this part that are still to come.
     bytes_left: u64,
 }
 
 impl Windows {
-    fn new(row_bytes: u32, bytes: u64) -> Windows {
+    fn new(row_bytes: u32, token_bytes: usize, tokens: u64) -> Windows {
         let size = row_bytes as usize;
         Windows {
             writer: PartWriter::new(row_bytes),
             window: Vec::with_capacity(size),
             size,
-            bytes_left: bytes,
+            token_bytes,
+            bytes_left: tokens * token_bytes as u64,
         }
     }
 
@@ -187,8 +288,8 @@ impl Windows {
             part = &part[count..];
             if self.window.len() == self.size {
                 self.writer.write(out, &self.window)?;
-                // The last byte of a window is the first of the next.
-                self.window.drain(..self.size - 1);
+                // The last token of a window is the first of the next.
+                self.window.drain(..self.size - self.token_bytes);
             }
         }
         Ok(rest)

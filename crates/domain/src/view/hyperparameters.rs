@@ -20,9 +20,9 @@ const GROUPS: [&str; 7] = [
     "schedule",
     "train",
 ];
-/// The keys within [`GROUPS`] that are left out. `network` and `source` list files, and
+/// The keys within [`GROUPS`] that are left out. The first three list files, and
 /// `sweep edit` can change the device of a sweep after some trials have trained.
-const LEFT_OUT: [&str; 3] = ["network", "source", "device"];
+const LEFT_OUT: [&str; 4] = ["network", "source", "tokenizer_file", "device"];
 /// Maps whose keys are the user's columns or classes. Each map is a single hyperparameter.
 const WHOLE_MAPS: [&str; 2] = ["data.types", "loss.class_weights"];
 /// A longer setting, such as a list of many columns, is shortened. All versions of MLflow accept

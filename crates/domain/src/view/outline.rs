@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::TrialDocument;
 use crate::network::Network;
+use crate::spec::llama::TokenizerFile;
 
 /// What the command line needs to know about the spec of a trial.
 #[derive(Debug, Default, PartialEq)]
@@ -19,6 +20,8 @@ pub struct SpecOutline<'a> {
     pub trains_on_all_rows: bool,
     /// The pretrained network, if there is one.
     pub network: Option<Network>,
+    /// That of a `llama`, if it has one.
+    pub tokenizer: Option<TokenizerFile>,
     /// Whether the spec has `data.embed`.
     pub embeds_columns: bool,
     pub time_limit: Option<&'a str>,
@@ -38,6 +41,7 @@ fn outline(spec: &Value) -> SpecOutline<'_> {
         positive: spec["data"]["positive"].as_str(),
         trains_on_all_rows: spec["data"]["split"]["by"] == "none",
         network: Network::deserialize(&spec["model"]["network"]).ok(),
+        tokenizer: TokenizerFile::deserialize(&spec["model"]["tokenizer_file"]).ok(),
         embeds_columns: spec["data"]["embed"].is_object(),
         time_limit: spec["limits"]["time"]
             .as_str()

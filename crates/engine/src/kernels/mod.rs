@@ -33,6 +33,7 @@ mod lines;
 mod llama;
 mod matmul;
 mod operation;
+mod orthogonal;
 mod packed_attention;
 mod panels;
 mod plain_attention;
@@ -64,6 +65,9 @@ pub use linear::linear;
 pub(crate) use linear::{can_fuse_shard, linear_of_shards};
 pub(crate) use llama::{Rotation, rms_norm, select_rows, swiglu};
 pub(crate) use operation::has_kernels;
+pub(crate) use orthogonal::orthogonalize;
+#[cfg(feature = "gpu")]
+pub(crate) use orthogonal::orthogonalize_tensor;
 pub(crate) use packed_attention::{Heads, KeptKeys, PackedAttention};
 pub(crate) use plain_attention::plain_attention;
 pub use pool::max_pool2d;

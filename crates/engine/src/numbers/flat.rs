@@ -34,11 +34,6 @@ impl Layout {
         self.parameters.last().map_or(0, |entry| entry.range.end)
     }
 
-    /// Number of values of each parameter.
-    pub fn parameter_lengths(&self) -> impl Iterator<Item = usize> + Clone {
-        self.parameters.iter().map(|entry| entry.range.len())
-    }
-
     /// Number of values of all buffers.
     pub fn buffer_count(&self) -> usize {
         self.buffers.last().map_or(0, |entry| entry.range.end)

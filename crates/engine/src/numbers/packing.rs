@@ -82,6 +82,25 @@ impl Packed {
         packed
     }
 
+    /// Texts of the same length, with an output for each token. They share nothing, so a GPU can
+    /// compute their attention side by side.
+    pub fn of_windows(tokens: &[i32], length: usize) -> Packed {
+        let span = |start: usize| Span {
+            queries: start..start + length,
+            keys: (start..start + length).collect(),
+        };
+        Packed {
+            tokens: tokens.iter().map(|token| *token as usize).collect(),
+            positions: (0..length).cycle().take(tokens.len()).collect(),
+            spans: (0..tokens.len()).step_by(length).map(span).collect(),
+            outputs: (0..tokens.len()).collect(),
+        }
+    }
+
+    pub fn has_all_outputs(&self) -> bool {
+        self.outputs.iter().copied().eq(0..self.tokens.len())
+    }
+
     /// One more token for each text, with an output.
     ///
     /// - `texts`: the token, and the places of the text, to which its own is added.
@@ -132,8 +151,7 @@ pub(crate) fn runs(lengths: &[usize], length_max: usize) -> Vec<Range<usize>> {
     runs
 }
 
-/// The parts of a batch for one pass each. Only the examples of a pretrained language model are
-/// divided.
+/// The parts of a batch for one pass each. Only the examples of a tokenizer are divided.
 pub(crate) fn passes(batch: Batch) -> Vec<Batch> {
     let (BatchInput::Tokens(tokens), BatchTarget::Tokens(targets)) = (&batch.input, &batch.target)
     else {

@@ -8,14 +8,18 @@
 
 use bonfire_spec::spec::{OptimizerKind, OptimizerSpec};
 
+use super::muon::{HiddenMatrix, MatrixUpdate};
 use crate::kernels::vectorized;
 use crate::numbers::blocks::{Block, SharedValues, ValuesMut, blocks};
-use crate::numbers::flat::{CHUNK, map_chunks};
+use crate::numbers::flat::{CHUNK, Entry, map_chunks};
+use crate::numbers::threads;
 
 /// The state of the optimiser for all parameters of a model.
 #[derive(Debug)]
 pub(crate) struct Optimizer {
     spec: OptimizerSpec,
+    /// For each parameter, whether Muon updates it. Its momentum is then in `first`.
+    matrices: Vec<Option<HiddenMatrix>>,
     /// Number of steps taken.
     pub steps_taken: u64,
     /// Velocity (sgd with momentum) or first moment (adam, adamw) of each parameter, in the
@@ -63,15 +67,17 @@ pub(crate) enum Rule {
 }
 
 impl Optimizer {
-    /// - `lengths`: the number of values of each parameter.
-    pub fn new(spec: &OptimizerSpec, lengths: impl Iterator<Item = usize> + Clone) -> Optimizer {
-        let zeros = |name: Option<&str>| {
-            let lengths = lengths.clone().filter(|_| name.is_some());
-            lengths.map(|length| blocks(&vec![0.0; length])).collect()
+    pub fn new(spec: &OptimizerSpec, parameters: &[Entry]) -> Optimizer {
+        let zeros = |entry: &Entry| blocks(&vec![0.0; entry.range.len()]);
+        let state = |name: Option<&str>| match name {
+            Some(_) => parameters.iter().map(zeros).collect(),
+            None => Vec::new(),
         };
-        let [first, second] = state_names(spec).map(zeros);
+        let [first, second] = state_names(spec).map(state);
+        let matrices = parameters.iter().map(|entry| HiddenMatrix::of(spec, entry));
         Optimizer {
             spec: *spec,
+            matrices: matrices.collect(),
             steps_taken: 0,
             first,
             second,
@@ -122,13 +128,27 @@ impl Optimizer {
         let mut second = self.second.iter_mut();
         let mut chunks = Vec::new();
         let mut count = 0;
-        for (values, gradient, lr) in parameters {
+        let mut matrices = Vec::new();
+        for ((values, gradient, lr), matrix) in parameters.zip(&self.matrices) {
             assert_eq!(values.len(), gradient.len());
+            let first = first.next();
+            let second = second.next();
+            if let Some(matrix) = *matrix {
+                matrices.push(MatrixUpdate {
+                    matrix,
+                    factors: matrix.factors(&self.spec, lr),
+                    values,
+                    gradient,
+                    momentum: first.map(Vec::as_mut_slice).unwrap_or_default(),
+                });
+                continue;
+            }
+
             count += values.len();
             let rule = Rule::new(&self.spec, lr, self.steps_taken);
             let values = values.chunks();
-            let first = state_blocks(first.next(), values.len());
-            let states = first.zip(state_blocks(second.next(), values.len()));
+            let first = state_blocks(first, values.len());
+            let states = first.zip(state_blocks(second, values.len()));
             let parts = values.into_iter().zip(gradient.chunks(CHUNK)).zip(states);
             for ((values, gradient), (first, second)) in parts {
                 chunks.push(UpdateChunk {
@@ -141,6 +161,7 @@ impl Optimizer {
             }
         }
         map_chunks(count, chunks, &|chunk| chunk.update(scale));
+        threads::map(matrices.into_iter(), &|matrix| matrix.apply(scale));
     }
 }
 
@@ -149,7 +170,9 @@ pub(crate) fn state_names(spec: &OptimizerSpec) -> [Option<&'static str>; 2] {
     match spec.kind {
         OptimizerKind::Sgd if spec.momentum == 0.0 => [None, None],
         OptimizerKind::Sgd => [Some("velocity"), None],
-        OptimizerKind::Adam | OptimizerKind::Adamw => [Some("moment_1"), Some("moment_2")],
+        OptimizerKind::Adam | OptimizerKind::Adamw | OptimizerKind::Muon => {
+            [Some("moment_1"), Some("moment_2")]
+        }
     }
 }
 
@@ -176,7 +199,7 @@ impl Rule {
                 factor: corrections[1].sqrt() / corrections[0],
                 eps: spec.eps as f32 * corrections[1].sqrt(),
             },
-            OptimizerKind::Adamw => Rule::Adamw {
+            OptimizerKind::Adamw | OptimizerKind::Muon => Rule::Adamw {
                 lr: lr as f32,
                 decay_factor: (1.0 - lr * f64::from(decay)) as f32,
                 betas,
@@ -352,7 +375,7 @@ fn decayed(g: f32, p: f32, decay: f32) -> f32 {
 /// and many processors need far longer for these numbers. Unlike the processors' flags for
 /// flushing, this gives the same bits everywhere.
 #[inline(always)]
-fn flushed(state: f32) -> f32 {
+pub(super) fn flushed(state: f32) -> f32 {
     if state.is_subnormal() { 0.0 } else { state }
 }
 

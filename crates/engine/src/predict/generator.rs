@@ -81,6 +81,15 @@ impl Generator {
         if let Some(sizes) = spec.model.decoder() {
             return Generator::of_decoder(sizes, spec.model.lora(), weights);
         }
+        if let InputShape::Bytes { context } = input
+            && let Some(sizes) = spec.model.llama(*context)
+        {
+            let mut generator = Generator::of_decoder(&sizes, None, weights)?;
+            if *output == OutputShape::NextByte {
+                generator.vocabulary = PAD.into();
+            }
+            return Ok(generator);
+        }
         let (InputShape::Bytes { context }, OutputShape::NextByte) = (input, output) else {
             let problem = "only language models continue texts".to_owned();
             return Err(TrainError::Batch { rows: 0, problem });

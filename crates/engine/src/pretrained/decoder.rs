@@ -7,7 +7,7 @@ use std::f64::consts::TAU;
 use std::sync::Arc;
 
 use bonfire_spec::BatchInput;
-use bonfire_spec::dataset::InputShape;
+use bonfire_spec::dataset::{HAS_TARGET, InputShape, VOCABULARY};
 use bonfire_spec::network::Decoder as Sizes;
 use bonfire_spec::spec::language_model::Lora;
 use burn::module::{Initializer, Module, Param};
@@ -19,12 +19,12 @@ use self::files::{ADAPTER_NAMES, DecoderFile, EMBEDDINGS, OUTPUT};
 use crate::device::is_cpu;
 use crate::error::SavedError;
 use crate::kernels::{
-    Adapter, Bits, DropoutMask, FrozenLayer, Heads, KeptKeys, PackedAttention, Rotation, add, cast,
-    dropout, frozen_linear, rms_norm, select_rows, swiglu, tensor_linear,
+    Adapter, Bits, DropoutMask, FrozenLayer, FrozenValues, Heads, KeptKeys, PackedAttention,
+    Rotation, add, cast, dropout, frozen_linear, rms_norm, select_rows, swiglu, tensor_linear,
 };
 use crate::networks::net::{Net, NetInput, Pass};
 use crate::numbers::packing::Packed;
-use crate::numbers::shapes::{check_length, width};
+use crate::numbers::shapes::{check_ids, check_length, width};
 
 /// Which tensors of a [`Decoder`] are parameters. The others are read from its file.
 #[derive(Clone, Copy)]
@@ -202,7 +202,7 @@ impl Decoder {
             let mut attended = packed_attention.apply(tensors, kept);
 
             // From here on, no token reads another one.
-            if index + 1 == self.layers.len() {
+            if index + 1 == self.layers.len() && !input.has_all_outputs() {
                 x = select_rows(x, &input.outputs);
                 attended = select_rows(attended, &input.outputs);
             }
@@ -247,8 +247,15 @@ impl NetInput for DecoderInput {
             return Err("it has numbers, but the model reads tokens".to_owned());
         };
         check_length("input", tokens.len(), rows, width(shape))?;
+        // Each example of a tokenizer has a marked token. Bytes have no marks.
+        let packed = if tokens.iter().any(|token| *token >= HAS_TARGET) {
+            Packed::of_examples(tokens.chunks(width(shape)))
+        } else {
+            check_ids("token", &tokens, VOCABULARY as usize)?;
+            Packed::of_windows(&tokens, width(shape))
+        };
         Ok(DecoderInput {
-            packed: Packed::of_examples(tokens.chunks(width(shape))),
+            packed,
             device: device.clone(),
         })
     }
@@ -386,6 +393,8 @@ impl Builder<'_> {
         };
         match self.parameters {
             Parameters::All => {
+                // Otherwise the file would stay in memory.
+                dense.published.values = FrozenValues::Converted(Arc::default());
                 dense.weight = Some(self.parameter(&weight, [outputs, inputs])?);
                 dense.bias = bias
                     .map(|bias| self.parameter(&bias, [outputs]))

@@ -2,12 +2,14 @@
 //! Only losses, metrics, checkpoints and gradients for other workers are copied to main memory.
 
 mod flat;
+mod muon;
 mod rule;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bonfire_spec::Batch;
+use bonfire_spec::spec::OptimizerKind;
 use burn::tensor::{Device, Tensor};
 
 use crate::device::ordered;
@@ -237,7 +239,21 @@ impl<N: Net> GradientTrainer for GpuTrainer<N> {
 
         let lr = self.model_step.learning_rate(step);
         let rule = Rule::new(spec, lr, self.steps_taken + 1);
+        let muon = match (spec.kind, &self.states[0]) {
+            (OptimizerKind::Muon, Some(momentum)) => Some(muon::MuonStep {
+                spec,
+                lr,
+                weights: self.weights.clone(),
+                gradient: gradient.clone(),
+                momentum: momentum.clone(),
+            }),
+            _ => None,
+        };
         let mut weights = rule.step(self.weights.clone(), gradient, &mut self.states);
+        if let (Some(step), Some(first)) = (muon, &mut self.states[0]) {
+            let entries = &self.model_step.info.layout.parameters;
+            [weights, *first] = step.replace_matrices(entries, [weights, first.clone()]);
+        }
         if let Some(shares) = &self.lr_shares {
             // With every optimiser, the change is proportional to the learning rate.
             weights = self.weights.clone() + (weights - self.weights.clone()) * shares.clone();

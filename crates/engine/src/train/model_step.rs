@@ -150,7 +150,7 @@ impl<N: Net> ModelStep<N> {
 
     /// An optimiser that has not taken any steps.
     pub fn new_optimizer(&self) -> Optimizer {
-        Optimizer::new(&self.spec.optimizer, self.info.layout.parameter_lengths())
+        Optimizer::new(&self.spec.optimizer, &self.info.layout.parameters)
     }
 
     /// The learning rate of a step.

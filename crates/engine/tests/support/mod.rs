@@ -169,6 +169,19 @@ pub fn mlp() -> Toy {
     toy(model, InputShape::Features(5), classes(3), 16)
 }
 
+/// With Muon. It is not among [`every_model`], since LibTorch and ONNX do not have it.
+pub fn llama() -> Toy {
+    let model = ModelSpec::Llama {
+        layers: 2,
+        heads: 2,
+        width: 12,
+        tokenizer: String::new(),
+        tokenizer_file: None,
+    };
+    let text = InputShape::Bytes { context: 6 };
+    toy(model, text, OutputShape::NextByte, 8).with_optimizer(OptimizerKind::Muon, 0.9)
+}
+
 /// One model of each kind, with dropout and normalisation.
 pub fn every_model() -> Vec<Toy> {
     let value = OutputShape::Value {

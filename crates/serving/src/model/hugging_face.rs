@@ -28,17 +28,25 @@ pub fn export(trained: &TrainedModel, library: Library, to: &Path) -> Result<(),
         let failure = Error::invalid(format!("{} {why}", trained.name));
         failure.hint(format!("use --format {format}"))
     };
-    let (ModelSpec::Pretrained(model), Some(network)) = (&spec.model, spec.model.network()) else {
-        return Err(refusal(
-            "is no pretrained model, and only those have this format",
-            "pytorch",
-        ));
-    };
-
     let staging = folder_beside(to)?;
     let path = staging.path().join("model");
     std::fs::create_dir(&path).map_err(cannot_write(to))?;
     let folder = Folder { path: &path, to };
+    let text = spec.data.as_ref().and_then(|data| data.text.as_ref());
+    if let Some(sizes) = text.and_then(|text| spec.model.llama(text.context)) {
+        if library == Library::Peft {
+            return Err(refusal("has no adapters", "transformers"));
+        }
+        write_llama(trained, &sizes, folder)?;
+        return std::fs::rename(path, to).map_err(cannot_write(to));
+    }
+
+    let (ModelSpec::Pretrained(model), Some(network)) = (&spec.model, spec.model.network()) else {
+        return Err(refusal(
+            "is no pretrained model and no llama, and only those have this format",
+            "pytorch",
+        ));
+    };
     let architecture = &network.architecture;
     match (architecture, architecture.transformers_config()) {
         (Architecture::Decoder(decoder), _) => {
@@ -71,6 +79,36 @@ impl Folder<'_> {
     fn write_json(self, name: &str, value: &Value) -> Result<(), Error> {
         self.write(name, format!("{value:#}\n").as_bytes())
     }
+}
+
+/// A model of bytes gets no tokenizer: the number of a token is its byte.
+fn write_llama(trained: &TrainedModel, sizes: &Decoder, folder: Folder<'_>) -> Result<(), Error> {
+    let weights = merged_weights(sizes, None, &trained.weights).map_err(|e| trained.unusable(e))?;
+    folder.write("model.safetensors", &weights)?;
+    if let Some(tokenizer) = bonfire_engine::pretrained::tokenizer_of(&trained.weights) {
+        folder.write("tokenizer.json", tokenizer.as_bytes())?;
+        let class = json!({ "tokenizer_class": "PreTrainedTokenizerFast" });
+        folder.write_json(TOKENIZER_CONFIG, &class)?;
+    }
+
+    let config = json!({
+        "architectures": ["LlamaForCausalLM"],
+        "model_type": "llama",
+        "dtype": "float32",
+        "num_hidden_layers": sizes.layers,
+        "num_attention_heads": sizes.heads,
+        "num_key_value_heads": sizes.key_heads,
+        "hidden_size": sizes.width,
+        "intermediate_size": sizes.inner_width,
+        "vocab_size": sizes.vocabulary,
+        "max_position_embeddings": sizes.positions,
+        "rms_norm_eps": sizes.epsilon,
+        "rope_theta": sizes.theta,
+        "tie_word_embeddings": sizes.is_tied,
+        "bos_token_id": null,
+        "eos_token_id": null,
+    });
+    folder.write_json(CONFIG, &config)
 }
 
 fn write_decoder(

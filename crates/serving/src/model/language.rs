@@ -11,8 +11,8 @@ use serde::Serialize;
 
 use super::{TrainedModel, cannot_predict};
 
-/// The default limits of an answer.
-const BYTES: usize = 64;
+/// The default limits of an answer, for a model that knows no end and for one that does.
+const ENDLESS_TOKENS: usize = 64;
 const TOKENS: usize = 1_024;
 
 pub struct LanguageModel {
@@ -35,7 +35,7 @@ pub enum Texts {
 pub struct Answer {
     pub text: String,
     pub tokens: usize,
-    /// Whether the model would have gone on. A model of bytes knows no end, so this is never set.
+    /// Whether the model would have gone on. Never set for a model that knows no end.
     #[serde(rename = "cut")]
     pub is_cut: bool,
 }
@@ -64,6 +64,16 @@ impl TrainedModel {
                 is_plain_text: *is_plain_text,
                 positions: decoder.positions as usize,
             },
+            (OutputShape::NextToken { .. }, None) => {
+                let json = tokenizer_of(&self.weights).unwrap_or_default();
+                let format = TextFormat::of_tokenizer(&json).map_err(|e| self.unusable(e))?;
+                Texts::Tokens {
+                    format: Box::new(format),
+                    is_plain_text: true,
+                    // As a model of bytes does, it reads the end of a longer text.
+                    positions: usize::MAX,
+                }
+            }
             _ => {
                 let failure = Error::invalid(format!("{} is no language model", self.name));
                 return Err(failure.hint("bonfire predict MODEL FILE"));
@@ -128,11 +138,16 @@ impl LanguageModel {
         sampling: Sampling,
         goes_on: &mut dyn FnMut(usize, &[u32]) -> bool,
     ) -> Result<Vec<Answer>, Error> {
-        let (ends, positions, usual) = match &*self.texts {
-            Texts::Bytes => (&[][..], usize::MAX, BYTES),
+        let (ends, positions) = match &*self.texts {
+            Texts::Bytes => (&[][..], usize::MAX),
             Texts::Tokens {
                 format, positions, ..
-            } => (format.ends(), *positions, TOKENS),
+            } => (format.ends(), *positions),
+        };
+        let usual = if ends.is_empty() {
+            ENDLESS_TOKENS
+        } else {
+            TOKENS
         };
         let limited = |(prompt, limit): (Vec<u32>, Option<usize>)| {
             let limit = limit.unwrap_or(usual).min(positions - prompt.len());

@@ -33,12 +33,20 @@ pub async fn read_pretrained(
         let weights = read(client, of, part).await?;
         return networks::attach(client, &data, &weights).await.map(Some);
     }
-    let Some(network) = trial.outline().network else {
-        return Ok(None);
-    };
     let get = async |blob: BlobRef| {
         let content = client.fleet.blobs().get(blob.digest, blob.bytes).await;
         content.map_err(|e| Error::from(e).context("the pretrained network"))
+    };
+    let damaged = |error| Error::failed(format!("the weights are damaged: {error}"));
+    if let Some(tokenizer) = trial.outline().tokenizer {
+        let json = get(tokenizer.file).await?;
+        let trained = read(client, of, part).await?;
+        let weights = pretrained::with_tokenizer(&trained, &String::from_utf8_lossy(&json));
+        return weights.map(Some).map_err(damaged);
+    }
+
+    let Some(network) = trial.outline().network else {
+        return Ok(None);
     };
     let tokenizer = match network.tokenizer {
         Some(blob) => Some(String::from_utf8_lossy(&get(blob).await?).into_owned()),
@@ -52,9 +60,7 @@ pub async fn read_pretrained(
         &trained,
         tokenizer.as_deref(),
     );
-    weights
-        .map(Some)
-        .map_err(|e| Error::failed(format!("the weights are damaged: {e}")))
+    weights.map(Some).map_err(damaged)
 }
 
 pub async fn read(

@@ -3,12 +3,16 @@
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::{Error, Reporter};
 use bonfire_domain::network::Network;
+use bonfire_domain::spec::llama::TokenizerFile;
 use bonfire_domain::spec::{ModelSpec, PretrainedSpec, Spec};
 
-use super::read;
+use super::{read, tokenizer};
 
 /// The networks that a spec names as folders, as they are now.
-pub struct FolderNetworks(Vec<(NetworkKey, Network)>);
+pub struct FolderNetworks {
+    networks: Vec<(NetworkKey, Network)>,
+    tokenizer: Option<TokenizerFile>,
+}
 
 /// The column of `data.embed`, or `None` for the model.
 type NetworkKey = Option<String>;
@@ -38,15 +42,30 @@ impl FolderNetworks {
             .await?;
             networks.extend(model.network.map(|network| (key, *network)));
         }
-        Ok(FolderNetworks(networks))
+
+        let name = spec.model.tokenizer_name();
+        let tokenizer = if name.is_some_and(|name| file.folder().join(name).is_dir()) {
+            tokenizer::read(file, reporter)
+                .await?
+                .map(|(found, _)| found)
+        } else {
+            None
+        };
+        Ok(FolderNetworks {
+            networks,
+            tokenizer,
+        })
     }
 
     /// Whether a sweep has begun with other weights, another tokenizer or another chat template.
     pub fn differ_from(&self, stored: &Spec) -> bool {
+        if self.tokenizer.is_some() && self.tokenizer != stored.model.tokenizer() {
+            return true;
+        }
         let files = |network: &Network| (network.weights, network.tokenizer);
         let mut old = models(stored).filter_map(|(key, model)| Some((key, model.network?)));
         old.any(|(key, old)| {
-            self.0
+            self.networks
                 .iter()
                 .any(|(own, new)| *own == key && files(new) != files(&old))
         })

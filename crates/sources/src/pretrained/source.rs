@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-use bonfire_client::{Error, text};
+use bonfire_client::{Error, Reporter, text};
 use bonfire_domain::network::{Architecture, CONFIG, ConfigFiles, PREPROCESSOR};
 use bonfire_engine::pretrained::{check_weights, merge_shards};
 use serde::Deserialize;
@@ -43,6 +43,25 @@ pub fn damaged(problem: &dyn Display, path: &Path) -> Error {
 }
 
 impl Source {
+    /// - `name`: a path that is relative to `folder`, or `NAME[@REVISION]` at the hub.
+    pub async fn open(name: &str, folder: &Path, reporter: Reporter) -> Result<Source, Error> {
+        let path = folder.join(name);
+        if path.is_dir() {
+            return Ok(Source::Folder(path));
+        }
+
+        let (name, revision) = name.split_once('@').unwrap_or((name, "main"));
+        if !hub::is_name(name) || !hub::is_name(revision) {
+            let text = format!(
+                "there is no folder {}, and this is no name of the hub",
+                path.display()
+            );
+            return Err(Error::invalid(text).hint("such a name is timm/resnet18.a1_in1k"));
+        }
+        let snapshot = Snapshot::find(name, revision, reporter).await?;
+        Ok(Source::Hub(Box::new(snapshot)))
+    }
+
     /// The path and the content of a file; `None` if there is none.
     pub async fn read(&self, name: &str) -> Result<Option<(PathBuf, Vec<u8>)>, Error> {
         let Some(path) = self.find(name).await? else {

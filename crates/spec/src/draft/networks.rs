@@ -8,6 +8,11 @@ const BATCHES: [(u64, u64); 3] = [(1_000, 16), (20_000, 64), (u64::MAX, 256)];
 const STEPS_MIN: u64 = 300;
 const EPOCHS_MAX: u64 = 100;
 
+/// The batch size for a plain text.
+pub(super) const TEXT_BATCH: u64 = 16;
+/// `data.text.context`.
+pub(super) const CONTEXT: u64 = 128;
+
 /// The batch size. No epoch ends with a single row, which batch normalisation could not use.
 ///
 /// - `fits`: whether a size suits the training rows.
@@ -24,8 +29,29 @@ pub(super) fn batch(rows: u64, fits: impl Fn(u64) -> bool) -> u64 {
 /// The usual number of epochs, or more if there are so few rows that the model would learn too
 /// little.
 pub(super) fn epochs(usual: u64, rows: u64, batch: u64) -> u64 {
-    let steps = (rows / 5 * 4).div_ceil(batch).max(1);
-    STEPS_MIN.div_ceil(steps).min(EPOCHS_MAX).max(usual)
+    let needed = STEPS_MIN.div_ceil(steps_of_epoch(rows, batch));
+    needed.min(EPOCHS_MAX).max(usual)
+}
+
+fn steps_of_epoch(rows: u64, batch: u64) -> u64 {
+    (rows / 5 * 4).div_ceil(batch).max(1)
+}
+
+/// The sections from `model` on, for a plain text of so many bytes. Muon does well with a wide
+/// range of learning rates, so there is no search.
+pub(super) fn language_model(bytes: u64) -> String {
+    let windows = bytes / CONTEXT;
+    let epochs = epochs(1, windows, TEXT_BATCH);
+    // An evaluation takes about a twelfth of the time of an epoch.
+    let period = match steps_of_epoch(windows, TEXT_BATCH) {
+        ..=STEPS_MIN => "1 epoch".to_owned(),
+        steps => format!("{} steps", STEPS_MIN.max(steps / 4)),
+    };
+    format!(
+        "model: {{ kind: llama, layers: 2, width: 128 }} # reads bytes; a longer text can feed a larger model\n\
+         optimizer: {{ kind: muon, lr: 0.005, weight_decay: 0.1 }}\n\
+         train: {{ epochs: {epochs}, evaluate: {period} }} # passes over the text, and how often the model is evaluated"
+    )
 }
 
 /// The sections from `model` on, for a network that begins with random weights.

@@ -229,11 +229,20 @@ fn texts_and_images_get_suitable_models() {
         "{}",
         found.text
     );
-    let lines = Column {
-        bytes: Some(100_000),
-        ..text
-    };
-    assert_eq!(draft_of(&[lines], None).unwrap().task, Task::LanguageModel);
+
+    for (bytes, training) in [
+        (100_000, "epochs: 8, evaluate: 1 epoch"),
+        (1_000_000, "epochs: 1, evaluate: 300 steps"),
+        (10_240_000, "epochs: 1, evaluate: 1000 steps"),
+    ] {
+        let lines = Column {
+            bytes: Some(bytes),
+            ..text.clone()
+        };
+        let found = draft_of(&[lines], None).unwrap();
+        assert_eq!(found.task, Task::LanguageModel);
+        assert!(found.text.contains(training), "{}", found.text);
+    }
 }
 
 #[test]

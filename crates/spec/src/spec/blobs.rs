@@ -55,6 +55,9 @@ fn of_model(model: &ModelSpec) -> Vec<BlobRef> {
         ModelSpec::Pretrained(PretrainedSpec { network, name: _, train: _, dropout: _, lora: _ }) => {
             network.iter().flat_map(|network| network.blobs()).collect()
         }
+        ModelSpec::Llama { tokenizer_file, layers: _, heads: _, width: _, tokenizer: _ } => {
+            tokenizer_file.iter().map(|tokenizer| tokenizer.file).collect()
+        }
         ModelSpec::Linear
         | ModelSpec::Mlp { hidden: _, activation: _, dropout: _, norm: _ }
         | ModelSpec::Cnn { channels: _, kernel: _, hidden: _, activation: _, dropout: _, norm: _ }

@@ -330,7 +330,7 @@ fn find_missing(root: &Node, spec: &Spec, model: Option<&super::ModelSpec>, sink
             let hint = match path {
                 "task" => ": classification, regression or language_model",
                 "model.kind" => {
-                    ": trees, linear, mlp, cnn, transformer, pretrained, custom or noop"
+                    ": trees, linear, mlp, cnn, transformer, llama, pretrained, custom or noop"
                 }
                 "kind" => ": sweep",
                 "version" => ": 1",

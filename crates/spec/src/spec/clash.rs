@@ -59,6 +59,7 @@ pub(super) fn find(spec: &Spec) -> Vec<Clash> {
     found.extend(in_model.map(|(paths, message)| Clash::new(paths, message)));
     super::trees::find_clashes(spec, &mut found);
     super::pretrained::find_clashes(spec, &mut found);
+    super::llama::find_clashes(spec, &mut found);
     super::embed::find_clashes(spec, &mut found);
     super::warm_start::find_clashes(spec, &mut found);
     find_in_normalisation(spec, &mut found);
@@ -68,6 +69,15 @@ pub(super) fn find(spec: &Spec) -> Vec<Clash> {
     if spec.is_external() && spec.parallel_max().is_some() {
         let message = "has no effect with trials: external, where each of your clients runs one trial; remove it";
         found.push(Clash::new(&["search.limit.parallel"], message));
+    }
+
+    let is_unknown = matches!(
+        spec.model,
+        ModelSpec::Pretrained(_) | ModelSpec::Custom { .. }
+    );
+    if is_unknown && spec.optimizer.kind == super::OptimizerKind::Muon {
+        let message = "muon is for the built-in networks that begin with random weights; use adamw";
+        found.push(Clash::new(&["optimizer.kind", "model.kind"], message));
     }
 
     let unsupported = trial_value::unsupported(spec);
@@ -204,7 +214,7 @@ fn find_in_input(model: &ModelSpec, data: &DataSpec, task: Task, found: &mut Vec
         ModelInput::Text | ModelInput::Any | ModelInput::Nothing => {}
         _ if task == Task::LanguageModel => found.push(Clash::new(
             &["model.kind", "task"],
-            format!("{kind} cannot be a language model; use transformer"),
+            format!("{kind} cannot be a language model; use llama or transformer"),
         )),
         _ if data.text.is_some() => found.push(Clash::new(
             &["model.kind", "data.text"],

@@ -126,6 +126,9 @@ impl Spec {
         if let (Some(old), Some(new)) = (&stored.data, &mut self.data) {
             new.take_networks_of(old);
         }
+        if self.model.tokenizer_name() == stored.model.tokenizer_name() {
+            self.model.set_tokenizer(stored.model.tokenizer());
+        }
         if let (ModelSpec::Pretrained(old), ModelSpec::Pretrained(new)) =
             (&stored.model, &mut self.model)
             && (new.name.is_empty() || new.may_be_stored_as(&old.name))

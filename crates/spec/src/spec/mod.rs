@@ -30,6 +30,7 @@ mod kind;
 pub mod language_model;
 mod layers;
 mod limits;
+pub mod llama;
 mod locate;
 mod models;
 mod names;
@@ -172,7 +173,7 @@ pub enum Trials {
 pub enum Task {
     Classification,
     Regression,
-    /// Predicts the next byte of a text or, with a pretrained model, the next token.
+    /// Predicts the next byte of a text or, with a tokenizer, the next token.
     LanguageModel,
 }
 
@@ -219,6 +220,17 @@ pub enum ModelSpec {
     },
     Trees(TreesSpec),
     Pretrained(PretrainedSpec),
+    Llama {
+        layers: u32,
+        heads: u32,
+        width: u32,
+        /// A folder, or a name at the hub. Empty for bytes.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        tokenizer: String,
+        /// Set by the command that submits the spec.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        tokenizer_file: Option<llama::TokenizerFile>,
+    },
 }
 
 /// Milliseconds. Specs write `500ms`, `2s`, `30m`, `2h`, `1d`; the canonical form is the number

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{Activation, Millis, ModelSpec, Norm, PretrainedSpec, TreesSpec};
 use crate::dataset::{InputShape, VOCABULARY};
+use crate::network::Decoder;
 
 /// The kind of input that a model needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +102,13 @@ impl ModelSpec {
                 width: 128,
                 dropout: 0.1,
             },
+            "llama" => ModelSpec::Llama {
+                layers: 2,
+                heads: 4,
+                width: 128,
+                tokenizer: String::new(),
+                tokenizer_file: None,
+            },
             "pretrained" => ModelSpec::Pretrained(PretrainedSpec::default()),
             "custom" => ModelSpec::Custom {
                 name: String::new(),
@@ -122,6 +130,7 @@ impl ModelSpec {
             ModelSpec::Mlp { .. } => "mlp",
             ModelSpec::Cnn { .. } => "cnn",
             ModelSpec::Transformer { .. } => "transformer",
+            ModelSpec::Llama { .. } => "llama",
             ModelSpec::Pretrained(_) => "pretrained",
             ModelSpec::Custom { .. } => "custom",
             ModelSpec::Noop { .. } => "noop",
@@ -132,7 +141,7 @@ impl ModelSpec {
         match self {
             ModelSpec::Trees(_) | ModelSpec::Linear | ModelSpec::Mlp { .. } => ModelInput::Numbers,
             ModelSpec::Cnn { .. } => ModelInput::Images,
-            ModelSpec::Transformer { .. } => ModelInput::Text,
+            ModelSpec::Transformer { .. } | ModelSpec::Llama { .. } => ModelInput::Text,
             ModelSpec::Pretrained(model) => model.input(),
             ModelSpec::Custom { .. } => ModelInput::Any,
             ModelSpec::Noop { .. } => ModelInput::Nothing,
@@ -192,7 +201,7 @@ impl ModelSpec {
                 *sleep_ms = Millis(0);
             }
             ModelSpec::Trees(trees) => *trees = TreesSpec::default(),
-            ModelSpec::Linear | ModelSpec::Custom { .. } => {}
+            ModelSpec::Linear | ModelSpec::Llama { .. } | ModelSpec::Custom { .. } => {}
         }
         model
     }
@@ -285,10 +294,14 @@ impl ModelSpec {
                     Layer::transformer("the output layer", width, outputs, 1, output_positions),
                 ]
             }
+            (ModelSpec::Llama { .. }, InputShape::Bytes { context }) => {
+                self.llama(*context).iter().flat_map(layers_of).collect()
+            }
             // The layers are not known, or the model cannot read this input.
             (
                 ModelSpec::Cnn { .. }
                 | ModelSpec::Transformer { .. }
+                | ModelSpec::Llama { .. }
                 | ModelSpec::Custom { .. }
                 | ModelSpec::Noop { .. }
                 | ModelSpec::Pretrained(_)
@@ -297,6 +310,30 @@ impl ModelSpec {
             ) => Vec::new(),
         }
     }
+}
+
+fn layers_of(decoder: &Decoder) -> Vec<Layer> {
+    let count = u64::from(decoder.layers);
+    let context = u64::from(decoder.positions);
+    let width = u64::from(decoder.width);
+    let vocabulary = u64::from(decoder.vocabulary);
+    let dense = |(name, inputs, outputs)| Layer::transformer(name, inputs, outputs, count, context);
+    let mut layers = decoder.dense_layers().map(dense).to_vec();
+    layers.push(Layer {
+        has_weights: false,
+        ..dense(("attention", context, 2 * width))
+    });
+    layers.push(Layer::transformer(
+        "the output layer",
+        width,
+        vocabulary,
+        1,
+        context,
+    ));
+    if !decoder.is_tied {
+        layers.push(Layer::transformer("the embedding", vocabulary, width, 1, 0));
+    }
+    layers
 }
 
 fn product(shape: &[u32; 3]) -> u64 {

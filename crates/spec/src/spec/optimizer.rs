@@ -26,6 +26,8 @@ pub enum OptimizerKind {
     Sgd,
     Adam,
     Adamw,
+    /// For the hidden matrices, with AdamW for the other parameters.
+    Muon,
 }
 
 /// The fields of all optimizers. Those that do not belong to `kind` have their defaults.
@@ -44,9 +46,9 @@ pub struct OptimizerSpec {
     pub momentum: f64,
     /// Only for sgd.
     pub nesterov: bool,
-    /// Only for adam and adamw.
+    /// Not for sgd.
     pub betas: [f64; 2],
-    /// Only for adam and adamw.
+    /// Not for sgd.
     pub eps: f64,
 }
 

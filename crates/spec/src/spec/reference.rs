@@ -40,6 +40,11 @@ const MINIMAL_SPECS: &[(&str, &str, &str)] = &[
         "data: { dataset: A, text: { column: A } }",
     ),
     (
+        "llama",
+        "language_model",
+        "data: { dataset: A, text: { column: A } }",
+    ),
+    (
         "pretrained",
         "classification",
         "data: { dataset: A, label: A }",

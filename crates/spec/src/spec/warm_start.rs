@@ -12,8 +12,9 @@ pub const MODEL_FROM: &str = "model.from";
 const LAYERS: &str = "model.layers";
 
 /// The settings that determine the tensors of a network, and what they compute.
-const LAYOUT: [&str; 12] = [
+const LAYOUT: [&str; 13] = [
     "model.name",
+    "model.tokenizer",
     "model.hidden",
     "model.channels",
     "model.kernel",
@@ -153,7 +154,7 @@ pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
                 .to_owned(),
         ),
         ModelSpec::Custom { .. } | ModelSpec::Noop { .. } => refuse(
-            "is for the built-in networks: linear, mlp, cnn, transformer and pretrained".to_owned(),
+            "is for the built-in networks: linear, mlp, cnn, transformer, llama and pretrained".to_owned(),
         ),
         _ => {}
     }

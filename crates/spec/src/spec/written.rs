@@ -18,13 +18,14 @@ const BASES_MAX: usize = 32;
 /// In the tree, the lines of each file begin at a multiple of this.
 const LINES_OF_FILE: u32 = 2 * TEXT_BYTES_MAX as u32;
 /// The settings whose texts may be paths.
-const PATHS: [&str; 9] = [
+const PATHS: [&str; 10] = [
     "data.dataset",
     "data.valid",
     "data.test",
     "data.files",
     "data.embed",
     "model.name",
+    "model.tokenizer",
     "model.from",
     "files",
     "image",

@@ -76,6 +76,9 @@ pub fn cost(
     if trials.iter().any(|trial| trial.model.is_trees()) {
         return None; // their size and time depend on the splits that they find
     }
+    if spec.model.tokenizer_name().is_some() {
+        return None; // the number of tokens is not known yet
+    }
 
     let trials: Vec<Epoch> = trials
         .iter()

@@ -86,8 +86,11 @@ fn estimate(spec: &Spec, input: &InputShape, outputs: u64) -> Option<Memory> {
     }
     // A short last batch is added to the one before.
     let added = ((spec.last_batch_min() - 1) / u64::from(shards)).min(spec.rows_per_pass());
-    let of_pass =
-        (spec.rows_per_pass() + added) as f64 * spec.values_per_row(input, outputs) as f64;
+    let mut rows = spec.rows_per_pass() + added;
+    if let (Some(_), InputShape::Bytes { context }) = (spec.model.tokenizer_name(), input) {
+        rows = rows.min((PASS_TOKENS as u64).div_ceil((*context).max(1).into()));
+    }
+    let of_pass = rows as f64 * spec.values_per_row(input, outputs) as f64;
     let values = copies * parameters + largest_layer + OUTPUT_COPIES * of_pass;
     Some(Memory {
         bytes_min: ((state + 1.0) * parameters * VALUE_BYTES) as u64,
@@ -195,6 +198,6 @@ fn states(spec: &Spec) -> f64 {
     match spec.optimizer.kind {
         OptimizerKind::Sgd if spec.optimizer.momentum == 0.0 => 0.0,
         OptimizerKind::Sgd => 1.0,
-        OptimizerKind::Adam | OptimizerKind::Adamw => 2.0,
+        OptimizerKind::Adam | OptimizerKind::Adamw | OptimizerKind::Muon => 2.0,
     }
 }

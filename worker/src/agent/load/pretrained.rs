@@ -57,8 +57,9 @@ impl Loader {
             }
         }
 
-        if let Some(layout) = preparation.source {
-            files.push(self.fetch_network_file(layout, pins).await?);
+        let tokenizer = preparation.tokenizer.map(|tokenizer| tokenizer.file);
+        for blob in tokenizer.into_iter().chain(preparation.source) {
+            files.push(self.fetch_network_file(blob, pins).await?);
         }
 
         let mut manifests = Vec::new();

@@ -18,6 +18,11 @@ pub(super) fn client_only_problems(spec: &Spec) -> Vec<Problem> {
 
     let network = "the coordinator downloads no pretrained networks";
     refuse("model.name", spec.model.is_pretrained(), network);
+    refuse(
+        "model.tokenizer",
+        spec.model.tokenizer_name().is_some(),
+        network,
+    );
     refuse("data.embed", spec.embeds_columns(), network);
     let reads_model = spec.is_warm_start() && !spec.awaits_source();
     refuse("model.from", reads_model, "the coordinator reads no models");

@@ -15,7 +15,7 @@ use crate::view::provenance::{datasets, variables};
 
 /// The settings that have no effect on a result, or may have secrets.
 const LEFT_OUT: &str = "kind version name description tracking notify env secrets after limits retry checkpoint resources \
-    search.parameters search.start search.limit.parallel model.source model.network train.seeds train.log_every train.rows_version train.trees_version data.dates_version";
+    search.parameters search.start search.limit.parallel model.source model.network model.tokenizer_file train.seeds train.log_every train.rows_version train.trees_version data.dates_version";
 
 type Settings = BTreeMap<String, Value>;
 
@@ -133,7 +133,8 @@ pub(super) fn scored_rows(sweep: &Sweep, spec: &Spec, metric: &str) -> Value {
         .model
         .decoder()
         .and(spec.model.network())
-        .map(|network| network.tokenizer);
+        .and_then(|network| network.tokenizer)
+        .or(spec.model.tokenizer().map(|tokenizer| tokenizer.file));
     json!([
         source,
         columns,

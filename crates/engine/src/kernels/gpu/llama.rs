@@ -79,12 +79,20 @@ pub(in crate::kernels) fn select_rows(x: Tensor<2>, rows: &[usize]) -> Tensor<2>
     x.select(0, indices)
 }
 
-/// For each token of a pass, which tokens it does not attend to.
+/// For each token of a pass, which tokens it does not attend to. If the texts have the same length
+/// and share nothing, only for those of the first text.
 pub(in crate::kernels) fn hidden_keys(
-    spans: &[Span],
+    mut spans: &[Span],
     window: usize,
     device: &Device,
 ) -> Tensor<2, Bool> {
+    let length = spans.first().map_or(0, |span| span.keys.len());
+    if spans
+        .iter()
+        .all(|span| [span.queries.len(), span.keys.len()] == [length; 2])
+    {
+        spans = &spans[..spans.len().min(1)];
+    }
     let tokens = spans.last().map_or(0, |span| span.queries.end);
     let mut is_hidden = vec![true; tokens * tokens];
     for span in spans {
@@ -98,7 +106,8 @@ pub(in crate::kernels) fn hidden_keys(
     Tensor::from_data(TensorData::new(is_hidden, [tokens, tokens]), device)
 }
 
-/// Computes the scores of all pairs of tokens, and masks those of [`hidden_keys`].
+/// Computes the scores of all pairs of tokens that [`hidden_keys`] covers, and masks the hidden
+/// ones.
 pub(in crate::kernels) fn attention(
     tensors: [Tensor<2>; 3],
     heads: Heads,
@@ -106,26 +115,29 @@ pub(in crate::kernels) fn attention(
 ) -> Tensor<2> {
     let [tokens, _] = is_hidden.dims();
     let Heads { of_keys, width, .. } = heads;
+    let texts = tensors[0].dims()[0] / tokens;
+    let matrices = texts * of_keys;
     let size = heads.of_queries / of_keys;
     let scale = (width as f32).sqrt().recip();
-    // A matrix for each head of the keys. That of the queries has several rows for each token.
+    // A matrix for each text and head of the keys. That of the queries has several rows for each
+    // token.
     let by_head = move |x: Tensor<2>| -> Tensor<3> {
-        let rows = x.shape().num_elements() / (of_keys * width);
-        let heads = x.reshape([tokens, of_keys, rows / tokens * width]);
-        heads.swap_dims(0, 1).reshape([of_keys, rows, width])
+        let rows = x.shape().num_elements() / (matrices * width);
+        let heads = x.reshape([texts, tokens, of_keys, rows / tokens * width]);
+        heads.swap_dims(1, 2).reshape([matrices, rows, width])
     };
     let by_token = move |x: Tensor<3>| -> Tensor<2> {
         let length = x.dims()[1] / tokens * width;
-        let heads = x.reshape([of_keys, tokens, length]).swap_dims(0, 1);
-        heads.reshape([tokens, of_keys * length])
+        let heads = x.reshape([texts, of_keys, tokens, length]).swap_dims(1, 2);
+        heads.reshape([texts * tokens, of_keys * length])
     };
     let is_hidden = is_hidden.clone().reshape([1, tokens, 1, tokens]);
     let weights_of = move |queries: &Tensor<3>, keys: &Tensor<3>| -> Tensor<3> {
         let scores = queries.clone().matmul(keys.clone().transpose());
-        let shape = [of_keys, tokens, size, tokens];
+        let shape = [matrices, tokens, size, tokens];
         let scores = scores.reshape(shape).mul_scalar(scale);
         let masked = scores.mask_fill(is_hidden.clone().expand(shape), f32::MIN);
-        softmax(masked).reshape([of_keys, tokens * size, tokens])
+        softmax(masked).reshape([matrices, tokens * size, tokens])
     };
 
     operation(tensors.map(Tensor::into_dispatch), |inputs| {

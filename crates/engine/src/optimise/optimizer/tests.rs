@@ -14,6 +14,15 @@ struct One {
     values: Param<Tensor<1>>,
 }
 
+/// The layout of [`One`].
+fn vector(length: usize) -> [Entry; 1] {
+    [Entry {
+        path: "values".to_owned(),
+        shape: vec![length],
+        range: 0..length,
+    }]
+}
+
 fn spec(kind: OptimizerKind, decay: f64, momentum: f64, nesterov: bool) -> OptimizerSpec {
     OptimizerSpec {
         body_lr: None,
@@ -49,7 +58,7 @@ fn burn_optimizer(spec: &OptimizerSpec) -> ModuleOptimizer {
             .with_epsilon(spec.eps as f32)
             .with_weight_decay(l2)
             .init(),
-        OptimizerKind::Adamw => AdamWConfig::new()
+        OptimizerKind::Adamw | OptimizerKind::Muon => AdamWConfig::new()
             .with_beta_1(b1)
             .with_beta_2(b2)
             .with_epsilon(spec.eps as f32)
@@ -77,7 +86,7 @@ fn check_steps(spec: OptimizerSpec, length: usize, steps: usize) -> Optimizer {
         values: Param::from_data(data, &device),
     };
     let mut burn = burn_optimizer(&spec);
-    let mut optimizer = Optimizer::new(&spec, [length].into_iter());
+    let mut optimizer = Optimizer::new(&spec, &vector(length));
 
     for step in 1..=steps {
         let gradient: Vec<f32> = (0..length)
@@ -149,7 +158,7 @@ fn weight_decay_takes_idle_weights_to_zero_and_the_others_keep_the_bits_of_burn(
         values: Param::from_data(TensorData::new(values, [length]), &device),
     };
     let mut burn = burn_optimizer(&spec);
-    let mut optimizer = Optimizer::new(&spec, [length].into_iter());
+    let mut optimizer = Optimizer::new(&spec, &vector(length));
     let mut subnormal_count = 0;
 
     for step in 1..=2_000 {

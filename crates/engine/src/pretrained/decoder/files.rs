@@ -15,6 +15,7 @@ use safetensors::{Dtype, SafeTensors};
 
 use crate::error::SavedError;
 use crate::kernels::{FrozenValues, add_adapter};
+use crate::numbers::random::{Random, hash};
 use crate::pretrained::published::{PART, Written, open, write};
 
 pub(super) const EMBEDDINGS: &str = "embed_tokens";
@@ -190,6 +191,35 @@ fn write_named(tensors: BTreeMap<String, Written<'_>>, tokenizer: Option<&str>) 
         names.iter().map(String::as_str).zip(tensors).collect(),
         tokenizer,
     )
+}
+
+/// A file for a decoder that begins with random weights. As in GPT-2, these have a standard
+/// deviation of 0.02, and less in the layers that add to the residual stream.
+pub(in crate::pretrained) fn random(sizes: &Sizes, seed: u64) -> Vec<u8> {
+    const LEVELS: usize = 1 << 24;
+    let mut random = Random(hash(&seed.to_le_bytes()));
+    let tensor = |(path, shape): (String, Vec<usize>)| {
+        let is_residual = path.ends_with("o_proj.weight") || path.ends_with("down_proj.weight");
+        let additions = if is_residual { 2 * sizes.layers } else { 1 };
+        let bound = 0.02 * (3.0 / additions as f32).sqrt();
+        let values = (0..shape.iter().product()).map(|_: usize| match shape.len() {
+            1 => 1.0,
+            _ => bound * (2.0 * random.below(LEVELS) as f32 / LEVELS as f32 - 1.0),
+        });
+        let bytes: Vec<u8> = values.flat_map(f32::to_le_bytes).collect();
+        (path, (Dtype::F32, shape, bytes.into()))
+    };
+    write_named(shapes(sizes).into_iter().map(tensor).collect(), None)
+}
+
+/// The weights of a checkpoint, with the content of `tokenizer.json` in their metadata.
+///
+/// # Errors
+/// The weights are damaged.
+pub fn with_tokenizer(trained: &[u8], tokenizer: &str) -> Result<Vec<u8>, SavedError> {
+    let tensors = open("weights", trained)?.tensors().into_iter();
+    let tensors = tensors.map(|(path, tensor)| (path, as_written(&tensor)));
+    Ok(write_named(tensors.collect(), Some(tokenizer)))
 }
 
 /// See [`crate::pretrained::export`].

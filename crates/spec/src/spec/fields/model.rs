@@ -85,6 +85,9 @@ pub(super) const NETWORK: FieldType = FieldType::Record(&[
     ("decoder", DECODER),
 ]);
 
+const TOKENIZER_FILE: FieldType =
+    FieldType::Record(&[("file", VALUES), ("vocabulary", FieldType::int(1, 1 << 22))]);
+
 const SOURCE: FieldType = FieldType::Record(&[
     ("name", FieldType::Text),
     ("layout", VALUES),
@@ -99,10 +102,10 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::custom(
         "model.kind",
         FieldType::Choice {
-            words: &["trees", "linear", "mlp", "cnn", "transformer", "pretrained", "custom", "noop"],
+            words: &["trees", "linear", "mlp", "cnn", "transformer", "llama", "pretrained", "custom", "noop"],
             unsupported: &["torchscript", "command"],
         },
-        "model type; trees are gradient-boosted; pretrained is a published network with a new last layer, or a published language model; a search can compare trees, mlp and linear; noop is a dummy model without data, for testing a fleet",
+        "model type; trees are gradient-boosted; llama is a language model with random weights; pretrained is a published network with a new last layer, or a published language model; a search can compare trees, mlp and linear; noop is a dummy model without data, for testing a fleet",
         |s| get(&s.model.kind()),
         |s, v| {
             let model = v.as_str().and_then(ModelSpec::of_kind);
@@ -204,26 +207,40 @@ pub(in super::super) const FIELDS: &[Field] = &[
         "model.layers",
         FieldType::int(1, 128),
         "number of transformer layers",
-        setting!(Transformer => layers),
+        setting!(Transformer | Llama => layers),
     )
-    .for_kinds(&["transformer"])
+    .for_kinds(&["transformer", "llama"])
     .searchable(),
     Field::new(
         "model.heads",
         FieldType::int(1, 128),
         "attention heads per layer; model.width must be a multiple of this number",
-        setting!(Transformer => heads),
+        setting!(Transformer | Llama => heads),
     )
-    .for_kinds(&["transformer"])
+    .for_kinds(&["transformer", "llama"])
     .searchable(),
     Field::new(
         "model.width",
         FieldType::int(1, 16_384),
         "embedding dimension",
-        setting!(Transformer => width),
+        setting!(Transformer | Llama => width),
     )
-    .for_kinds(&["transformer"])
+    .for_kinds(&["transformer", "llama"])
     .searchable(),
+    Field::new(
+        "model.tokenizer",
+        FieldType::Text,
+        "a model of the Hugging Face Hub as NAME or NAME@REVISION, or a folder relative to this file, whose tokenizer.json divides the text; default: bytes",
+        setting!(Llama => tokenizer),
+    )
+    .for_kinds(&["llama"]),
+    Field::new(
+        "model.tokenizer_file",
+        TOKENIZER_FILE,
+        "the file and the size of that tokenizer; set when the spec is submitted, which replaces what the spec says",
+        setting!(Llama => tokenizer_file),
+    )
+    .for_kinds(&["llama"]),
     Field::new(
         "model.activation",
         FieldType::choice(&["relu", "gelu", "tanh", "silu"]),

@@ -64,8 +64,8 @@ fn local_updates(strategy: LocalUpdates) -> Json {
 pub(in super::super) const OPTIMIZER: &[Field] = &[
     Field::new(
         "optimizer.kind",
-        FieldType::choice(&["sgd", "adam", "adamw"]),
-        "optimiser",
+        FieldType::choice(&["sgd", "adam", "adamw", "muon"]),
+        "optimiser; muon updates the hidden matrices, and leaves the other parameters to adamw",
         accessors!(optimizer.kind),
     )
     .searchable(),
@@ -123,7 +123,7 @@ pub(in super::super) const OPTIMIZER: &[Field] = &[
         "decay rates of the first and second moments",
         accessors!(optimizer.betas),
     )
-    .for_kinds(&["adam", "adamw"])
+    .for_kinds(&["adam", "adamw", "muon"])
     .searchable(),
     Field::new(
         "optimizer.eps",
@@ -131,7 +131,7 @@ pub(in super::super) const OPTIMIZER: &[Field] = &[
         "small number that is added to the denominator",
         accessors!(optimizer.eps),
     )
-    .for_kinds(&["adam", "adamw"])
+    .for_kinds(&["adam", "adamw", "muon"])
     .searchable(),
     Field::new(
         "schedule.kind",
