@@ -34,6 +34,18 @@ if [ "${1:-}" = defaults ]; then
   exec "$(scripts/pytorch.sh)/bin/python" bench/peers/defaults.py "${@:2}"
 fi
 
+if [ "${1:-}" = whole-search ]; then
+  # Further arguments are names of jobs, --images FILE, --pairs N and --seconds N.
+  use_binary
+  exec "$(bench/peers/install.sh function)" bench/peers/whole_search.py "${@:2}"
+fi
+
+if [ "${1:-}" = text ]; then
+  # Further arguments are text files.
+  use_binary
+  exec "$(scripts/pytorch.sh)/bin/python" bench/peers/plain_text.py "${@:2}"
+fi
+
 if [ "${1:-}" = language ]; then
   # Further arguments are names of jobs, --pairs N and --model NAME.
   use_binary
