@@ -41,7 +41,7 @@ pub(super) struct Auto {
     /// highest rung first, then the best. Some may have been promoted or have ended since.
     chosen: Vec<(usize, u32)>,
     /// See [`crate::Scheduler::set_finishing`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     is_finishing: bool,
 }
 
