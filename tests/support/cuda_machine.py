@@ -45,7 +45,7 @@ def has_toolkit() -> bool:
 def write_spec(folder: Path, kind: str) -> Path:
     """A spec for one trial of a built-in model with its default sizes, on a GPU. An epoch has 12 steps.
 
-    For one of FAMILIES, all of a tiny network is trained. One of DECODERS gets adapters.
+    For one of FAMILIES, all of a tiny network is trained. One of DECODERS gets adapters, but llama is the built-in model.
     """
     data: dict[str, Any] = {"label": "label", "split": {"train": 0.4, "valid": 0.05, "test": 0.55}}
     task = "classification"
@@ -61,7 +61,7 @@ def write_spec(folder: Path, kind: str) -> Path:
     spec = {"kind": "sweep", "version": 1, "name": kind, "data": data, "task": task, "model": {"kind": kind}}
     if kind in FAMILIES:
         spec = write_task(folder, kind)
-    elif kind in DECODERS:
+    elif kind in DECODERS and kind != "llama":
         spec = write_language_task(folder, kind)
     spec |= {"train": {"epochs": 1}, "resources": {"gpu": 1}, "retry": {"attempts": 1}}
     path = folder / f"{kind}.yaml"

@@ -161,6 +161,7 @@ fn for_table(
             }
             Some(_) => failure,
             None if matches!(why, DraftError::NoFeatures { .. }) => failure,
+            None if peeked.columns.len() == 1 => failure,
             None => failure.hint("name the column to predict with --label COLUMN"),
         }
     })?;

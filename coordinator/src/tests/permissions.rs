@@ -131,7 +131,8 @@ async fn every_route_has_a_row_and_follows_it() {
                     "/v1/inputs",
                     "/v1/ranges/",
                 ];
-                let is_needed = needed.iter().any(|start| path.starts_with(start));
+                let is_needed = needed.iter().any(|start| path.starts_with(start))
+                    && path != "/v1/blobs/bundle";
                 assert_eq!(is_allowed, is_needed, "a worker: {method} {path}");
             }
         }

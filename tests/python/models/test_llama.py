@@ -92,6 +92,7 @@ def test_init_writes_a_llama_for_a_plain_text_and_it_can_be_fine_tuned(tmp_path)
     [
         ("model.heads=4", "into even numbers"),
         ("model.tokenizer=./missing", "there is no folder ./missing"),
+        ("model.tokenizer=train.txt", "train.txt is a file"),
         ("model.tokenizer=.", "has no tokenizer.json"),
         ("model={kind: pretrained, name: a/b}", "muon is for the built-in networks"),
     ],

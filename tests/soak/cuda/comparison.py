@@ -80,7 +80,7 @@ class TrialRunner:
 
     def remove_dropout(self):
         """A GPU draws other numbers than the CPU."""
-        if self.kind not in ("linear", "llama", "custom", *DECODERS):
+        if self.kind not in ("linear", "custom", *DECODERS):
             self.settings.append("model.dropout=0")
         if self.kind == "bert":
             config = self.machine.folder / "bert/config.json"

@@ -81,15 +81,28 @@ impl Folder<'_> {
     }
 }
 
-/// A model of bytes gets no tokenizer: the number of a token is its byte.
+/// A `tokenizer.json` in which the number of a token is its byte.
+fn byte_tokenizer() -> String {
+    let tokens = (0..=u8::MAX).map(|byte| (format!("<0x{byte:02X}>"), json!(byte)));
+    let vocabulary: serde_json::Map<_, _> = tokens.collect();
+    let decoders = json!([{ "type": "ByteFallback" }, { "type": "Fuse" }]);
+    let tokenizer = json!({
+        "version": "1.0",
+        "added_tokens": [],
+        "model": { "type": "BPE", "byte_fallback": true, "vocab": vocabulary, "merges": [] },
+        "decoder": { "type": "Sequence", "decoders": decoders },
+    });
+    tokenizer.to_string()
+}
+
 fn write_llama(trained: &TrainedModel, sizes: &Decoder, folder: Folder<'_>) -> Result<(), Error> {
     let weights = merged_weights(sizes, None, &trained.weights).map_err(|e| trained.unusable(e))?;
     folder.write("model.safetensors", &weights)?;
-    if let Some(tokenizer) = bonfire_engine::pretrained::tokenizer_of(&trained.weights) {
-        folder.write("tokenizer.json", tokenizer.as_bytes())?;
-        let class = json!({ "tokenizer_class": "PreTrainedTokenizerFast" });
-        folder.write_json(TOKENIZER_CONFIG, &class)?;
-    }
+    let tokenizer = bonfire_engine::pretrained::tokenizer_of(&trained.weights);
+    let tokenizer = tokenizer.unwrap_or_else(byte_tokenizer);
+    folder.write("tokenizer.json", tokenizer.as_bytes())?;
+    let class = json!({ "tokenizer_class": "PreTrainedTokenizerFast" });
+    folder.write_json(TOKENIZER_CONFIG, &class)?;
 
     let config = json!({
         "architectures": ["LlamaForCausalLM"],

@@ -49,6 +49,10 @@ impl Source {
         if path.is_dir() {
             return Ok(Source::Folder(path));
         }
+        if path.is_file() {
+            let failure = Error::invalid(format!("{} is a file", path.display()));
+            return Err(failure.hint("name the folder that save_pretrained has written"));
+        }
 
         let (name, revision) = name.split_once('@').unwrap_or((name, "main"));
         if !hub::is_name(name) || !hub::is_name(revision) {

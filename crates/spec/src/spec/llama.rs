@@ -102,6 +102,6 @@ pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
     refuse(
         &["model.from", TOKENIZER],
         spec.is_warm_start() && spec.model.tokenizer_name().is_some(),
-        "is not supported with model.tokenizer; export the model for transformers, and fine-tune that folder as a pretrained model",
+        "is not supported with model.tokenizer; to train on with the same text, use bonfire trial fork",
     );
 }

@@ -20,12 +20,10 @@ def load(folder):
 
 
 def judge(folder):
-    tokenizer = None
-    if (folder / "after/tokenizer.json").exists():
-        tokenizer = transformers.AutoTokenizer.from_pretrained(folder / "after")
+    tokenizer = transformers.AutoTokenizer.from_pretrained(folder / "after")
 
     def tokens(text):
-        return tokenizer.encode(text, add_special_tokens=False) if tokenizer else list(text.encode())
+        return tokenizer.encode(text, add_special_tokens=False)
 
     def loss(model, name):
         windows = torch.tensor(tokens((folder / name).read_text())).unfold(0, CONTEXT + 1, CONTEXT)
@@ -55,7 +53,7 @@ def judge(folder):
     start = len(text)
     for _ in range(CONTEXT):
         text.append(int(ours(torch.tensor([text[-CONTEXT:]])).logits[0, -1].argmax()))
-    answer = tokenizer.decode(text[start:]) if tokenizer else bytes(text[start:]).decode(errors="replace")
+    answer = tokenizer.decode(text[start:])
     return {"error": max(errors), "loss": loss(ours, "valid.txt").item(), "answer": answer}
 
 
