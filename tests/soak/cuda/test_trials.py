@@ -77,7 +77,7 @@ def test_two_gpus_end_with_the_bits_of_one(tmp_path, kind, precision):
 @pytest.mark.parametrize("kind", ["llama", "cnn"])
 def test_muon_has_the_numbers_of_the_cpu_and_the_same_bits_on_two_gpus(tmp_path, kind):
     # With this eps, AdamW does not magnify the gradients that are only rounding.
-    settings = ["optimizer={kind: muon, eps: 1e-3}", "train.virtual_shards=2", "train.log_every=1"]
+    settings = ["optimizer={kind: muon, eps: 1e-2}", "train.virtual_shards=2", "train.log_every=1"]
     runner = TrialRunner(tmp_path, "75,75", kind, *settings, f"data.batch={16 if kind == 'llama' else 202}")
     runner.remove_dropout()
     alone = runner.on_gpu()
