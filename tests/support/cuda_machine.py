@@ -45,7 +45,7 @@ def has_toolkit() -> bool:
 def write_spec(folder: Path, kind: str) -> Path:
     """A spec for one trial of a built-in model with its default sizes, on a GPU. An epoch has 12 steps.
 
-    For one of FAMILIES, all of a tiny network is trained. One of DECODERS gets adapters, but llama is the built-in model.
+    For one of FAMILIES, all of a tiny network is trained. DECODERS get adapters, but llama is the built-in model.
     """
     data: dict[str, Any] = {"label": "label", "split": {"train": 0.4, "valid": 0.05, "test": 0.55}}
     task = "classification"

@@ -21,6 +21,8 @@ NOT_STORED = [
     r"/v1/fleet \.workers\[\d\]\.(state|reason)",
     r"/v1/queue \.(gpus|running\[\d\]\.seconds|waiting\[\d\]\.reason)",
 ]
+# These steps have kept the trials of earlier sweeps. Released versions showed the trials, but not their metrics.
+KEPT_METRICS = r"/v1/sweeps/(fit|report|tune)-kay/metrics "
 NO_EFFECT = "train.small_categories"
 NEW_TAGS = ["bonfire.excluded", "bonfire.pauses"]
 # What some directories only get when they open.
@@ -90,7 +92,8 @@ def check(tmp_path, archive, name, way, *new):
     subprocess.run(["tar", "-xf", ROOT / "tests/released" / archive, name], cwd=tmp_path, check=True)
     expected = json.loads((tmp_path / name / f"{way}.json").read_text())
     with opened(tmp_path / name, way, BONFIRE) as fleet:
-        compare(without_changes(expected["stored"]), without_changes(stored(fleet)), left_out=[*NOT_STORED, *new])
+        left_out = [*NOT_STORED, KEPT_METRICS, *new]
+        compare(without_changes(expected["stored"]), without_changes(stored(fleet)), left_out=left_out)
         if way not in MEMBERS:
             # These are computed again, perhaps on another kind of processor.
             compare(expected["predicted"], predicted(fleet), tolerance=1e-4)

@@ -25,7 +25,8 @@ from support.variants import in_soak
 from support.waiting import wait_until
 
 SEEDS = int(os.environ.get("BONFIRE_JUDGE_SEEDS", "3"))
-KINDS = kinds_of_schema()
+# A llama has no export for PyTorch or ONNX. transformers judges it in test_llama.py.
+KINDS = [kind for kind in kinds_of_schema() if kind != "llama"]
 OF_TABLES = ["trees", "linear", "mlp"]
 # Each kind begins at another seed, so that a few seeds cover all kinds of labels.
 CASES = [
