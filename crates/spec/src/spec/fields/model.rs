@@ -119,7 +119,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::new(
         "model.from",
         FieldType::Text,
-        "a network to fine-tune, from whose weights each trial starts: a checkpoint, a trial or sweep for its best checkpoint, a registered model, an exported file, or {inputs.NAME}; see continuing.md",
+        "a network to fine-tune, from whose weights each trial starts: a checkpoint, a trial or sweep for its best checkpoint, a registered model, an exported file, or {inputs.NAME}; see forks-and-warm-starts.md",
         accessors!(continuation.from),
     ),
     Field::new(
