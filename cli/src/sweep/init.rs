@@ -1,21 +1,6 @@
 //! `init`: creates a spec for a command, a sweep of W&B, a table or a folder of images, or an
 //! example that is included in the binary.
 
-mod candidates;
-mod cargo;
-mod command;
-mod compare;
-mod copy;
-mod objective;
-mod observe;
-mod options;
-mod page;
-mod parameters;
-mod resume;
-mod terminal;
-mod views;
-mod wandb;
-
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
@@ -25,12 +10,14 @@ use bonfire_client::sweep::{findings, job};
 use bonfire_data::{ImportOptions, image_sets, peek, survey};
 use bonfire_domain::draft::{DataTable, Draft, DraftError, draft};
 use bonfire_domain::spec::check;
+use bonfire_draft::init::{Page, of_command, of_wandb};
 use bonfire_sources::parse_types;
 use serde_json::json;
 
-use crate::args::{Example, Init};
+use crate::args::{Example, Init, SpecArgs};
+use crate::connect::signals::{Signals, stop_token};
 use crate::output::errors::Outcome;
-use crate::output::{notices, print_result};
+use crate::output::{REPORTER, notices, print_result};
 
 const DIGITS: &str = include_str!("init/digits.yaml");
 const DIGITS_DATA: &[u8] = include_bytes!("init/digits.parquet");
@@ -47,13 +34,20 @@ pub async fn init(args: &Init) -> Outcome {
     };
 
     let (path, document, summary) = match (&file, args.example) {
-        _ if !words.is_empty() => return command::draft(words, args.time_limit).await?.write(),
+        _ if !words.is_empty() => {
+            let _signals = Signals::watch()?;
+            return write(of_command(words, args.time_limit, REPORTER, stop_token()).await?);
+        }
         (Some(file), _)
             if file
                 .extension()
                 .is_some_and(|end| end == "yaml" || end == "yml") =>
         {
-            return wandb::convert(file)?.write();
+            let text = super::spec::read_text(&SpecArgs {
+                spec: file.clone(),
+                overrides: Vec::new(),
+            })?;
+            return write(of_wandb(file, &text)?);
         }
         (Some(file), _) => {
             let options = ImportOptions {
@@ -82,6 +76,29 @@ pub async fn init(args: &Init) -> Outcome {
 
     print_result(&document, || {
         format!("wrote {path}: {summary}\nstart it with: bonfire run {path}")
+    })
+}
+
+/// Writes `tune.yaml`, or else the first free one of `tune-2.yaml` and so on.
+fn write(mut page: Page) -> Outcome {
+    page.check();
+    let mut paths = std::iter::once("tune.yaml".to_owned())
+        .chain((2..u32::MAX).map(|number| format!("tune-{number}.yaml")));
+    let path = paths
+        .find(|path| Path::new(path).symlink_metadata().is_err())
+        .unwrap_or_default();
+    create(&path, page.text.as_bytes())?;
+
+    print_result(&json!({ "spec": path, "todo": page.todo }), || {
+        let todo = if page.todo.is_empty() {
+            ""
+        } else {
+            ", and see to the lines with OPEN"
+        };
+        format!(
+            "{}\nwrote {path}: check its guesses{todo}\ntest it with:  bonfire validate {path} --rehearse\nstart it with: bonfire run {path}",
+            page.text
+        )
     })
 }
 

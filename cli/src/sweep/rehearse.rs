@@ -1,11 +1,7 @@
 //! `validate --rehearse`: runs a trial in a temporary fleet, kills its worker after a checkpoint,
 //! continues on a new worker, and compares that trial with an undisturbed one.
 
-mod evidence;
-mod follow;
-mod scratch;
 mod stage;
-mod verdict;
 
 use std::time::Duration;
 
@@ -13,20 +9,19 @@ use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::{Error, text};
 use bonfire_domain::search::SchedulerKind;
 use bonfire_domain::spec::Spec;
+use bonfire_draft::rehearsal::evidence;
+use bonfire_draft::rehearsal::verdict::judge;
+use bonfire_draft::{ABSOLUTE_PATHS, Scratch};
 use serde_json::json;
 
-pub use self::scratch::Scratch;
 use self::stage::Stage;
-use self::verdict::judge;
 use super::spec;
 use crate::args::Global;
 use crate::connect::signals::Signals;
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Outcome};
-use crate::output::{print_result, warn, warn_always};
+use crate::output::{REPORTER, print_result, warn, warn_always};
 
-pub const ABSOLUTE_PATHS: &str =
-    "the command runs in a copy, but what it writes to absolute paths is really written";
 /// See `bonfire_rehearsal.py`.
 const MARK: &str = "BONFIRE_REHEARSAL";
 
@@ -45,7 +40,7 @@ pub async fn rehearse(global: &Global, mut file: SpecFile, limit: Duration) -> O
     let mut signals = Signals::watch()?;
     spec::warn(&file);
     warn_always(ABSOLUTE_PATHS);
-    let scratch = Scratch::new(MARK)?;
+    let scratch = Scratch::new(MARK, REPORTER)?;
     reduce(&mut file.spec, &scratch);
     let data = Some(scratch.path.join("fleet"));
 

@@ -10,14 +10,14 @@ use bonfire_client::{Error, documents, text};
 use bonfire_domain::messages::command::{SweepAction, TrialAction};
 use bonfire_domain::spec::{Limits, Spec, parameter_names};
 use bonfire_domain::view::{SweepStatus, WarningDocument};
+use bonfire_draft::Scratch;
+use bonfire_draft::rehearsal::evidence::{self, Restart, Start, Starts};
+use bonfire_draft::rehearsal::follow::{Follower, LOOK_INTERVAL};
+use bonfire_draft::survey::checkpoints;
 use bonfire_proto::wire::ControlTrial;
 
-use super::Scratch;
-use super::evidence::{self, Restart, Start, Starts};
-use super::follow::{Follower, LOOK_INTERVAL};
 use crate::connect::Link;
 use crate::output::note;
-use crate::sweep::survey::checkpoints;
 
 /// From this checkpoint on, a script that begins anew differs clearly from one that evaluates its
 /// checkpoint again.

@@ -3,10 +3,8 @@
 use serde_json::{Value, json};
 
 use super::options::FirstRun;
-use crate::sweep::survey::names::Hyperparameter::{
-    self, Batch, Dropout, Lr, Momentum, WeightDecay,
-};
-use crate::sweep::survey::{Setting, Survey, Way};
+use crate::survey::names::Hyperparameter::{self, Batch, Dropout, Lr, Momentum, WeightDecay};
+use crate::survey::{Setting, Survey, Way};
 
 /// For each hyperparameter.
 const CANDIDATES_MAX: usize = 2;

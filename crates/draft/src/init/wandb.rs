@@ -8,8 +8,6 @@ use bonfire_domain::model::arguments::{json_for_yaml, python_text};
 use serde_json::{Map, Value, json};
 
 use super::page::{Page, list, quoted};
-use crate::args::SpecArgs;
-use crate::sweep::spec::read_text;
 
 const CONVERTED: [&str; 8] = [
     "program",
@@ -23,14 +21,14 @@ const CONVERTED: [&str; 8] = [
 ];
 const TRIALS: u64 = 20;
 
-pub(super) fn convert(path: &Path) -> Result<Page, Error> {
-    let text = read_text(&SpecArgs {
-        spec: path.to_owned(),
-        overrides: Vec::new(),
-    })?;
+/// - `text`: the content of the file at `path`.
+///
+/// # Errors
+/// The file is not a sweep of W&B.
+pub fn convert(path: &Path, text: &[u8]) -> Result<Page, Error> {
     let invalid = |problem: &str| Error::invalid(format!("{}: {problem}", path.display()));
     let sweep: Value =
-        serde_saphyr::from_slice(&text).map_err(|error| invalid(&error.to_string()))?;
+        serde_saphyr::from_slice(text).map_err(|error| invalid(&error.to_string()))?;
     let Some((keys, parameters)) = sweep.as_object().zip(sweep["parameters"].as_object()) else {
         return Err(
             invalid("the file lacks the key parameters, so it is not a sweep of W&B")

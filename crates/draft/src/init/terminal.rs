@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use nix::pty::{Winsize, openpty};
 
 use super::observe::Observer;
-use crate::output::note;
 
 /// For a second start that is slower than the first one.
 const MARGIN: Duration = Duration::from_secs(10);
@@ -36,7 +35,9 @@ pub(super) async fn is_needed(
     let mut screen = File::from(terminal.master);
     std::thread::spawn(move || io::copy(&mut screen, &mut io::sink()));
 
-    note("checking whether the command only fails without a terminal");
+    observer
+        .reporter
+        .note("checking whether the command only fails without a terminal");
     let end = Instant::now() + 2 * lifetime + MARGIN;
     observer.terminal = Some(terminal.slave);
     let second = observer

@@ -13,12 +13,12 @@ use bonfire_client::sweep::files::{IGNORE_FILE, entries_of, is_environment, is_e
 use bonfire_client::text;
 use bonfire_store::credentials::is_credentials;
 use ignore::WalkBuilder;
+use tokio_util::sync::CancellationToken;
 
 use super::page::{Page, list};
-use crate::connect::signals::stop_token;
-use crate::sweep::survey::Survey;
-use crate::sweep::survey::checkpoints::looks_like_weights;
-use crate::sweep::survey::names::has_word;
+use crate::survey::Survey;
+use crate::survey::checkpoints::looks_like_weights;
+use crate::survey::names::has_word;
 
 /// As much is copied as a trial can be sent. Of the other files, the copy has read-only views.
 const BYTES_MAX: u64 = 512 << 20;
@@ -40,7 +40,11 @@ pub(super) struct ProjectCopy {
 impl ProjectCopy {
     /// Copies the current folder. `is_built`: whether the program is a finished binary of Cargo, so
     /// that `target` is not needed.
-    pub fn make(work: PathBuf, is_built: bool) -> io::Result<ProjectCopy> {
+    pub fn make(
+        work: PathBuf,
+        is_built: bool,
+        stop: &CancellationToken,
+    ) -> io::Result<ProjectCopy> {
         let root = std::env::current_dir()?;
         let scratch = work.parent().unwrap_or(&work);
         let mut sizes = BTreeMap::new();
@@ -85,7 +89,7 @@ impl ProjectCopy {
         for (path, &bytes) in files {
             let from = root.join(path);
             let to = work.join(path);
-            if stop_token().is_cancelled() {
+            if stop.is_cancelled() {
                 return Err(io::ErrorKind::Interrupted.into());
             } else if bytes <= room {
                 room -= bytes;

@@ -8,16 +8,16 @@ use bonfire_domain::model::training_count::TrainingCount;
 use bonfire_domain::spec::Spec;
 use serde_json::{Value, json};
 
-use crate::sweep::survey::checkpoints::{Series, likeliest, patterns};
-use crate::sweep::survey::contents::Content;
-use crate::sweep::survey::metrics::{Metric, candidates, fold_doubt, logged};
-use crate::sweep::survey::names::Hyperparameter;
-use crate::sweep::survey::restart::{Comparison, Run, first_difference};
-use crate::sweep::survey::{Survey, Way};
+use crate::survey::checkpoints::{Series, likeliest, patterns};
+use crate::survey::contents::Content;
+use crate::survey::metrics::{Metric, candidates, fold_doubt, logged};
+use crate::survey::names::Hyperparameter;
+use crate::survey::restart::{Comparison, Run, first_difference};
+use crate::survey::{Survey, Way};
 
 /// One start of the program.
 #[derive(Default)]
-pub(super) struct Start {
+pub struct Start {
     pub parameters: BTreeMap<String, Value>,
     pub attempts: usize,
     pub from_step: u64,
@@ -37,7 +37,7 @@ pub(super) struct Start {
 
 /// All starts of a rehearsal.
 #[derive(Default)]
-pub(super) struct Starts {
+pub struct Starts {
     pub first: Start,
     pub restart: Option<Restart>,
     /// A trial with other parameters.
@@ -46,7 +46,7 @@ pub(super) struct Starts {
     pub undisturbed: Option<Start>,
 }
 
-pub(super) struct Restart {
+pub struct Restart {
     /// The start that was killed, if that is not the first one.
     pub killed: Option<Start>,
     pub second: Start,
@@ -141,7 +141,7 @@ impl Starts {
     }
 }
 
-pub(super) fn compare<'a>(
+pub fn compare<'a>(
     killed: &'a Start,
     second: &'a Start,
     undisturbed: Option<&'a Start>,
@@ -155,7 +155,7 @@ pub(super) fn compare<'a>(
 }
 
 /// Whether a trial with other parameters has shown that they matter, or that they get lost.
-pub(super) fn is_effect_known(spec: &Spec, first: &Start, other: &Start) -> bool {
+pub fn is_effect_known(spec: &Spec, first: &Start, other: &Start) -> bool {
     !other.values.is_empty()
         && (other.differs_from(first)
             || ignores_rate(first, other)
@@ -164,7 +164,7 @@ pub(super) fn is_effect_known(spec: &Spec, first: &Start, other: &Start) -> bool
 
 /// Without a seed, values differ anyway. A warm-up may begin with the same rate in all trials, but
 /// then that rate changes.
-pub(super) fn ignores_rate(first: &Start, other: &Start) -> bool {
+pub fn ignores_rate(first: &Start, other: &Start) -> bool {
     let samples = &first.survey.weights;
     let mut all = samples.iter().chain(&other.survey.weights);
     changed(first, other).any(|name| Hyperparameter::Lr.rank(name).is_some())
@@ -174,7 +174,7 @@ pub(super) fn ignores_rate(first: &Start, other: &Start) -> bool {
 }
 
 /// Why the objective may not be the result of a whole evaluation.
-pub(super) fn partial_objective(spec: &Spec, first: &Start) -> Option<String> {
+pub fn partial_objective(spec: &Spec, first: &Start) -> Option<String> {
     let name = &spec.objective.metric;
     let metric = match spec.program.as_ref()?.metrics.get(name) {
         Some(pattern) => Metric {
@@ -189,7 +189,7 @@ pub(super) fn partial_objective(spec: &Spec, first: &Start) -> Option<String> {
 }
 
 /// What the checkpoint has, if the weights are in another file.
-pub(super) fn lack_of_weights(spec: &Spec, first: &Start) -> Option<String> {
+pub fn lack_of_weights(spec: &Spec, first: &Start) -> Option<String> {
     let pattern = spec
         .program
         .as_ref()?
@@ -220,7 +220,7 @@ pub(super) fn lack_of_weights(spec: &Spec, first: &Start) -> Option<String> {
 }
 
 /// The remedy for a wrong `checkpoint.files`, if the run has shown a better one.
-pub(super) fn better_files(spec: &Spec, first: &Start) -> Option<String> {
+pub fn better_files(spec: &Spec, first: &Start) -> Option<String> {
     let best = likeliest(&first.written)
         .filter(|best| best.content > Content::Text && !best.pattern.starts_with('/'))?;
     let old = &spec.program.as_ref()?.checkpoint_files;
@@ -244,7 +244,7 @@ fn changed<'a>(first: &'a Start, other: &'a Start) -> impl Iterator<Item = &'a S
 }
 
 /// A parameter whose option had the same value in both trials.
-pub(super) fn lost_parameter(spec: &Spec, first: &Start, other: &Start) -> Option<String> {
+pub fn lost_parameter(spec: &Spec, first: &Start, other: &Start) -> Option<String> {
     let line = format!(" {} ", spec.program.as_ref()?.command.join(" ")).replace('=', " ");
     changed(first, other).find_map(|name| {
         let parsed = |start: &Start| {
@@ -269,7 +269,7 @@ pub(super) fn lost_parameter(spec: &Spec, first: &Start, other: &Start) -> Optio
 }
 
 /// Only a warning, since a script may apply a weight decay or a dropout by itself.
-pub(super) fn unseen_effects(first: &Start, other: &Start) -> Option<String> {
+pub fn unseen_effects(first: &Start, other: &Start) -> Option<String> {
     let is_unchanged = |kind: Hyperparameter| {
         !first.survey.used(kind).is_empty() && first.survey.used(kind) == other.survey.used(kind)
     };
@@ -285,7 +285,7 @@ pub(super) fn unseen_effects(first: &Start, other: &Start) -> Option<String> {
 }
 
 /// Only a warning, since a job may train a single fold, and some models have no validation.
-pub(super) fn doubtful_objective(spec: &Spec, first: &Start) -> Option<String> {
+pub fn doubtful_objective(spec: &Spec, first: &Start) -> Option<String> {
     const STEPS_MIN: usize = 10;
     let name = &spec.objective.metric;
     let all = candidates(&first.survey);

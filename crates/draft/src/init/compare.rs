@@ -10,9 +10,8 @@ use serde::Deserialize;
 
 use super::observe::{Observed, Observer};
 use super::options::FirstRun;
-use crate::output::note;
-use crate::sweep::survey::Survey;
-use crate::sweep::survey::restart::{Comparison, Run, Verdict, covers_enough};
+use crate::survey::Survey;
+use crate::survey::restart::{Comparison, Run, Verdict, covers_enough};
 
 const TOO_SHORT: &str = "the time was too short";
 
@@ -84,7 +83,7 @@ pub(super) async fn script(
 ) -> Result<Verdict, String> {
     observer.check_time()?;
     observer.bring_back().map_err(|error| error.to_string())?;
-    note(&format!(
+    observer.reporter.note(&format!(
         "comparing a restarted training with an undisturbed one, for at most {}; Ctrl-C leaves that open",
         text::seconds(observer.time_left().as_secs() as f64)
     ));
@@ -132,7 +131,9 @@ pub(super) async fn burn_program(
     first: &FirstRun<'_>,
 ) -> Result<Verdict, String> {
     observer.reset()?;
-    note("comparing the weights of a restarted training with those of an undisturbed one");
+    observer
+        .reporter
+        .note("comparing the weights of a restarted training with those of an undisturbed one");
     let saves = observer.copy.work.with_file_name("saves");
     observer.variables.push(("BONFIRE_SAVES", saves));
     let metrics = observer.copy.work.with_file_name("metrics");

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bonfire_client::Error;
+use bonfire_client::{Error, Reporter};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -15,10 +15,11 @@ pub struct Scratch {
     /// The processes of the run have the path in this variable, also those that have left their
     /// group.
     variable: &'static str,
+    reporter: Reporter,
 }
 
 impl Scratch {
-    pub fn new(variable: &'static str) -> Result<Scratch, Error> {
+    pub fn new(variable: &'static str, reporter: Reporter) -> Result<Scratch, Error> {
         let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
         let made = tempfile::Builder::new()
             .prefix("bonfire-")
@@ -28,7 +29,11 @@ impl Scratch {
         let path = made.map_err(|error| {
             Error::failed(format!("cannot make a temporary folder: {error}")).hint("set TMPDIR")
         })?;
-        Ok(Scratch { path, variable })
+        Ok(Scratch {
+            path,
+            variable,
+            reporter,
+        })
     }
 
     pub fn kill_all(&self) {
@@ -64,7 +69,8 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         self.kill_all();
         if let Err(error) = bonfire_launch::files::remove_all(&self.path) {
-            crate::output::warn(&format!("cannot delete {}: {error}", self.path.display()));
+            self.reporter
+                .warn(&format!("cannot delete {}: {error}", self.path.display()));
         }
     }
 }

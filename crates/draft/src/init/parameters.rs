@@ -13,9 +13,8 @@ use super::objective::{COMPARED_VALUES_MAX, Objectives, Varied};
 use super::observe::Observer;
 use super::options::{Arguments, FirstRun};
 use super::page::{Page, quoted};
-use crate::output::note;
-use crate::sweep::survey::names::Hyperparameter::{self, Batch, Lr};
-use crate::sweep::survey::{Setting, Survey, Way};
+use crate::survey::names::Hyperparameter::{self, Batch, Lr};
+use crate::survey::{Setting, Survey, Way};
 
 const TRIALS: u32 = 20;
 const UNTRIED_MAX: usize = 3;
@@ -191,7 +190,7 @@ impl Checks<'_, '_> {
             .iter()
             .map(|one| format!("{}={}", one.setting.name, one.other))
             .collect();
-        note(&format!(
+        self.observer.reporter.note(&format!(
             "checking a start with {}",
             if names.is_empty() {
                 "no change".to_owned()

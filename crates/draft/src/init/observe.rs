@@ -10,17 +10,16 @@ use std::path::PathBuf;
 use std::process::{Child, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use bonfire_client::{Error, text};
+use bonfire_client::{Error, Reporter, text};
 use bonfire_launch::files::remove_all;
 use bonfire_launch::python::{PROJECT_VARIABLE, install_module};
 use bonfire_launch::variables::{Variables, worker_variables};
+use tokio_util::sync::CancellationToken;
 
 use super::copy::ProjectCopy;
-use crate::connect::signals::{Signals, stop_token};
-use crate::output::note;
-use crate::sweep::rehearse::Scratch;
-use crate::sweep::survey::Survey;
-use crate::sweep::survey::tail::FileTail;
+use crate::Scratch;
+use crate::survey::Survey;
+use crate::survey::tail::FileTail;
 
 const MARK: &str = "BONFIRE_SURVEY";
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,10 +34,11 @@ pub(super) struct Observer {
     pub variables: Vec<(&'static str, PathBuf)>,
     /// Replaces the input and the output of the next starts.
     pub terminal: Option<OwnedFd>,
+    pub reporter: Reporter,
     is_built: bool,
     deadline: Instant,
     scratch: Scratch,
-    _signals: Signals,
+    stop: CancellationToken,
 }
 
 /// One start of the command.
@@ -63,11 +63,14 @@ impl Observed {
 
 impl Observer {
     /// `is_built`: see [`ProjectCopy::make`].
-    pub fn new(is_built: bool) -> Result<Observer, Error> {
-        let signals = Signals::watch()?;
-        let scratch = Scratch::new(MARK)?;
+    pub fn new(
+        is_built: bool,
+        reporter: Reporter,
+        stop: CancellationToken,
+    ) -> Result<Observer, Error> {
+        let scratch = Scratch::new(MARK, reporter)?;
         let copy = install_module(&scratch.path)
-            .and_then(|()| ProjectCopy::make(scratch.path.join("work"), is_built));
+            .and_then(|()| ProjectCopy::make(scratch.path.join("work"), is_built, &stop));
         let copy =
             copy.map_err(|error| Error::failed(format!("cannot copy this folder: {error}")))?;
         Ok(Observer {
@@ -77,7 +80,8 @@ impl Observer {
             is_built,
             deadline: Instant::now(),
             scratch,
-            _signals: signals,
+            reporter,
+            stop,
         })
     }
 
@@ -121,7 +125,7 @@ impl Observer {
         self.check_time()?;
         self.variables.clear();
         let copy = remove_all(&self.copy.work)
-            .and_then(|()| ProjectCopy::make(self.copy.work.clone(), self.is_built));
+            .and_then(|()| ProjectCopy::make(self.copy.work.clone(), self.is_built, &self.stop));
         self.copy = copy.map_err(|error| format!("cannot copy this folder again: {error}"))?;
         Ok(())
     }
@@ -143,7 +147,7 @@ impl Observer {
     }
 
     pub fn check_time(&self) -> Result<(), String> {
-        if stop_token().is_cancelled() {
+        if self.stop.is_cancelled() {
             return Err("Ctrl-C has ended the checks".to_owned());
         }
         if Instant::now() > self.deadline {
@@ -176,7 +180,7 @@ impl Observer {
             for line in output.lines()?.split_inclusive(|byte| *byte == b'\n') {
                 survey.add_line(line);
                 if is_first {
-                    note(&text::log_line(
+                    self.reporter.note(&text::log_line(
                         String::from_utf8_lossy(line)
                             .trim_end()
                             .rsplit('\r')

@@ -10,12 +10,11 @@ use super::compare;
 use super::observe::{Observed, Observer};
 use super::options::{Arguments, FirstRun, item_yaml};
 use super::page::{Page, list};
-use crate::output::note;
-use crate::sweep::survey::checkpoints::{Series, likeliest, pattern_of, patterns};
-use crate::sweep::survey::contents::Content;
-use crate::sweep::survey::names::{has_word, position_in};
-use crate::sweep::survey::restart::{NAME_THE_STATE, SAVE_THE_POSITION, Verdict};
-use crate::sweep::survey::{Setting, Survey, Way};
+use crate::survey::checkpoints::{Series, likeliest, pattern_of, patterns};
+use crate::survey::contents::Content;
+use crate::survey::names::{has_word, position_in};
+use crate::survey::restart::{NAME_THE_STATE, SAVE_THE_POSITION, Verdict};
+use crate::survey::{Setting, Survey, Way};
 
 const NAMES: &str = "resumefromcheckpoint resumefrom resumecheckpoint resumeckpt resumepath resume ckptpath loadcheckpoint restore restorefrom continuefrom autoresume checkpoint ckpt load";
 const WORDS: &str = "resume resuming continue restore";
@@ -77,7 +76,7 @@ pub(super) async fn check<'a>(
         }
 
         if observer.check_time().is_ok() {
-            note(&format!(
+            observer.reporter.note(&format!(
                 "checking whether the script continues with {shown}"
             ));
         }

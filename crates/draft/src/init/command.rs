@@ -4,9 +4,10 @@
 use std::time::{Duration, Instant};
 
 use bonfire_client::sweep::job;
-use bonfire_client::{Error, text};
+use bonfire_client::{Error, Reporter, text};
 use bonfire_domain::spec::Program;
 use bonfire_launch::variables::{Variables, worker_variables};
+use tokio_util::sync::CancellationToken;
 
 use super::cargo::CargoProgram;
 use super::copy::looks_secret;
@@ -15,23 +16,32 @@ use super::observe::Observer;
 use super::options::{self, Arguments};
 use super::page::{Page, list, quoted};
 use super::{parameters, resume, terminal};
-use crate::output::{note, warn_always};
-use crate::sweep::rehearse::ABSOLUTE_PATHS;
-use crate::sweep::survey::contents::Content;
-use crate::sweep::survey::{Survey, checkpoints, metrics};
+use crate::ABSOLUTE_PATHS;
+use crate::survey::contents::Content;
+use crate::survey::{Survey, checkpoints, metrics};
 
-pub(super) async fn draft(command: &[String], limit: Duration) -> Result<Page, Error> {
-    let cargo = CargoProgram::find(command)?;
+/// - `limit`: for the first start, and once more for all further starts.
+/// - `stop`: ends the starts early.
+///
+/// # Errors
+/// The project cannot be built or copied, or the command fails.
+pub async fn draft(
+    command: &[String],
+    limit: Duration,
+    reporter: Reporter,
+    stop: CancellationToken,
+) -> Result<Page, Error> {
+    let cargo = CargoProgram::find(command, reporter)?;
     let command = cargo.as_ref().map_or(command, |cargo| &cargo.command);
-    warn_always(ABSOLUTE_PATHS);
-    let mut observer = Observer::new(cargo.is_some())?;
+    reporter.alert(ABSOLUTE_PATHS);
+    let mut observer = Observer::new(cargo.is_some(), reporter, stop)?;
     if let Some(first) = observer.copy.left_out.first() {
-        note(&format!(
+        reporter.note(&format!(
             "the copy lacks large files, such as {}, because `unshare` cannot make read-only views here; give the script their absolute paths",
             first.display()
         ));
     }
-    note(&format!(
+    reporter.note(&format!(
         "running the command until it has evaluated and saved twice, for at most {}; Ctrl-C ends it sooner, and leaves the options unchecked",
         text::seconds(limit.as_secs_f64())
     ));

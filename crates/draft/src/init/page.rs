@@ -1,19 +1,15 @@
 //! The text of a spec for a program, with comments on what was seen and on what is left to do.
 
-use std::path::Path;
-
 use bonfire_client::text;
 use bonfire_domain::spec::check;
 use serde_json::json;
 
-use crate::output::errors::Outcome;
-use crate::output::print_result;
-
 const COMMENT_CHARS_MAX: usize = 140;
 
-pub(super) struct Page {
-    text: String,
-    todo: Vec<String>,
+pub struct Page {
+    pub text: String,
+    /// What the user still has to decide.
+    pub todo: Vec<String>,
 }
 
 impl Page {
@@ -51,28 +47,11 @@ impl Page {
         self.todo.push(task);
     }
 
-    /// Writes `tune.yaml`, or else the first free one of `tune-2.yaml` and so on.
-    pub fn write(mut self) -> Outcome {
+    /// Adds the problems of the spec as open tasks.
+    pub fn check(&mut self) {
         for problem in check(self.text.as_bytes(), &[]).err().unwrap_or_default() {
             self.todo(problem.to_string());
         }
-        let mut paths = std::iter::once("tune.yaml".to_owned())
-            .chain((2..u32::MAX).map(|number| format!("tune-{number}.yaml")));
-        let path = paths
-            .find(|path| Path::new(path).symlink_metadata().is_err())
-            .unwrap_or_default();
-        super::create(&path, self.text.as_bytes())?;
-        print_result(&json!({ "spec": path, "todo": self.todo }), || {
-            let todo = if self.todo.is_empty() {
-                ""
-            } else {
-                ", and see to the lines with OPEN"
-            };
-            format!(
-                "{}\nwrote {path}: check its guesses{todo}\ntest it with:  bonfire validate {path} --rehearse\nstart it with: bonfire run {path}",
-                self.text
-            )
-        })
     }
 }
 

@@ -10,13 +10,13 @@ use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::LOG_PAGE_LINES;
 
 use super::evidence::Start;
-use crate::sweep::survey::tail::FileTail;
+use crate::survey::tail::FileTail;
 
-pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+pub const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// A worker on this machine takes a trial within this time, if it has what the trial needs.
 const PLACEMENT_MAX: Duration = Duration::from_secs(90);
 
-pub(super) struct Follower<'a> {
+pub struct Follower<'a> {
     pub fleet: &'a Fleet,
     pub sweep: &'a str,
     pub trial: String,

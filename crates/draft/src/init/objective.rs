@@ -4,8 +4,8 @@ use bonfire_client::text;
 use bonfire_domain::cluster::list_names;
 
 use super::page::{Page, quoted};
-use crate::sweep::survey::Survey;
-use crate::sweep::survey::metrics::{CHECKED_MAX, Metric, positions};
+use crate::survey::Survey;
+use crate::survey::metrics::{CHECKED_MAX, Metric, positions};
 
 const OFFERED_MAX: usize = 3;
 /// The first value may be from before the training.

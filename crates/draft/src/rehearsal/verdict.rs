@@ -7,7 +7,7 @@ use bonfire_domain::view::{SEVERAL_MODELS, WarningDocument};
 use serde::Serialize;
 
 use super::evidence::{self, Start, Starts};
-use crate::sweep::survey::restart::{Comparison, NAME_THE_STATE, Verdict};
+use crate::survey::restart::{Comparison, NAME_THE_STATE, Verdict};
 
 const MORE_TIME: &str = "raise --time-limit, or let the script evaluate and save sooner. If it has done both, correct metrics and checkpoint.files";
 const LOAD: &str = "pass the checkpoint, as in [--resume, \"{resume}\"] or as the value \"{resume}\" in parameter_file, and let the script load its weights, its optimiser and its epoch, and end where an undisturbed training ends. Or set checkpoint.resume to false, so that a restart begins from nothing";
@@ -18,7 +18,7 @@ const FORWARD: &str =
 const PASS: &str = "pass each parameter, as in \"--lr={lr}\" or with parameter_file, and check that the script does not overwrite it";
 
 #[derive(Serialize)]
-pub(super) struct Check {
+pub struct Check {
     name: &'static str,
     #[serde(skip)]
     pub title: &'static str,
@@ -80,7 +80,7 @@ impl Start {
     }
 }
 
-pub(super) fn judge(spec: &Spec, starts: &Starts, warnings: &[WarningDocument]) -> Vec<Check> {
+pub fn judge(spec: &Spec, starts: &Starts, warnings: &[WarningDocument]) -> Vec<Check> {
     let first = &starts.first;
     let second = starts.restart.as_ref().map(|restart| &restart.second);
     let metric = &spec.objective.metric;

@@ -4,9 +4,9 @@ use bonfire_client::sweep::job::escape;
 use bonfire_launch::parameter_file::ParameterFile;
 
 use super::page::{list, quoted};
-use crate::sweep::survey::metrics::Metric;
-use crate::sweep::survey::names::Hyperparameter;
-use crate::sweep::survey::{Setting, Survey, Way};
+use crate::survey::metrics::Metric;
+use crate::survey::names::Hyperparameter;
+use crate::survey::{Setting, Survey, Way};
 
 /// Datasets may consist of JSON files, so only so many are searched for settings.
 const SETTINGS_FILES_MAX: usize = 20;

@@ -4,11 +4,10 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use bonfire_client::Error;
+use bonfire_client::{Error, Reporter};
 use bonfire_domain::model::arguments::shell_line;
 
 use super::page::{Page, quoted};
-use crate::output::note;
 
 /// With this runner, `cargo run` builds the program, and prints its path and its arguments instead
 /// of starting the program.
@@ -24,13 +23,14 @@ pub(super) struct CargoProgram {
 
 impl CargoProgram {
     /// `None` if the command is neither `cargo run` nor a binary in the folder `target`.
-    pub fn find(command: &[String]) -> Result<Option<CargoProgram>, Error> {
+    pub fn find(command: &[String], reporter: Reporter) -> Result<Option<CargoProgram>, Error> {
         let has_toolchain = command.get(1).is_some_and(|word| word.starts_with('+'));
         let verb = 1 + usize::from(has_toolchain);
         let is_run = command
             .get(verb)
             .is_some_and(|word| word == "run" || word == "r");
         if Path::new(&command[0]).ends_with("cargo") && is_run {
+            reporter.note("building the program in this folder");
             return CargoProgram::build(command, verb).map(Some);
         }
         let build = build_of_path(&command[0]).filter(|_| Path::new("Cargo.toml").exists());
@@ -43,7 +43,6 @@ impl CargoProgram {
 
     /// `verb`: the place of `run` in the command.
     fn build(words: &[String], verb: usize) -> Result<CargoProgram, Error> {
-        note("building the program in this folder");
         let mut cargo = Command::new(&words[0]);
         cargo
             .args(&words[1..=verb])
