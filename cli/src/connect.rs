@@ -416,7 +416,9 @@ pub fn find_token(global: &Global) -> Result<Token, Error> {
 /// # Errors
 /// It cannot be read.
 pub fn read_config(file: &Path) -> Result<String, Error> {
-    std::fs::read_to_string(file)
+    std::fs::read(file)
+        .map_err(|error| error.to_string())
+        .and_then(|bytes| bonfire_domain::text::decode(&bytes))
         .map_err(|e| Error::invalid(format!("cannot read {}: {e}", file.display())))
 }
 

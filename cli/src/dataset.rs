@@ -179,7 +179,7 @@ async fn update(global: &Global, args: &UpdateDataset) -> Outcome {
         all: args.all,
     };
 
-    let source = match consent::check(&link, &update, stored).await? {
+    let mut source = match consent::check(&link, &update, stored).await? {
         Consent::Given(source) => source,
         Consent::Missing {
             settings,
@@ -191,6 +191,8 @@ async fn update(global: &Global, args: &UpdateDataset) -> Outcome {
             return Err(refusal);
         }
     };
+
+    source.reading.encoding = args.text.encoding.clone().or(source.reading.encoding);
 
     // `add_remote` opens the data directory again, which is not possible twice at a time.
     drop(link);

@@ -50,7 +50,8 @@ pub struct Experiment {
 impl RunStore {
     fn open(global: &Global, source: &str) -> Result<RunStore, Error> {
         if source.starts_with("http://") || source.starts_with("https://") {
-            let server = Server::new(source, |token| is_own_token(global, token))?;
+            let global = global.clone();
+            let server = Server::new(source, move |token| is_own_token(&global, token))?;
             return Ok(RunStore::Server(Box::new(server)));
         }
         let path = Path::new(source.strip_prefix("file://").unwrap_or(source));

@@ -24,7 +24,6 @@ pub mod sim;
 pub mod spec;
 mod split_rows;
 pub mod suggest;
-mod survey;
 pub mod tensorboard;
 pub mod unfinished;
 pub mod validate;

@@ -10,7 +10,6 @@ pub mod blobs;
 pub mod bodies;
 pub mod client;
 pub mod forwarded_for;
-pub mod mlflow_login;
 pub mod tls;
 use tonic_prost as _; // only the generated code uses it
 

@@ -128,6 +128,8 @@ class Gateway(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         self.fault: Fault = no_fault
         self.requests: list[tuple[str, str | None, Any]] = []
+        self.workspaces: list[str | None] = []
+        self.headers: dict[str, str] = {}  # of each answer
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         # Coordinators are killed while they wait for an answer.
@@ -145,6 +147,7 @@ class Forwarder(BaseHTTPRequestHandler):
             return
         call, body = self.path.split("/mlflow/")[-1].split("?")[0], json.loads(content or "{}")
         self.server.requests.append((call, self.headers.get("authorization"), body))
+        self.server.workspaces.append(self.headers.get("x-mlflow-workspace"))
 
         def forward() -> Answer:
             headers = {"content-type": "application/json"}
@@ -163,7 +166,8 @@ class Forwarder(BaseHTTPRequestHandler):
             return
         self.send_response(answer[0])
         self.send_header("content-length", str(len(answer[1])))
-        self.send_header("connection", "close")
+        for name, value in (self.server.headers | {"connection": "close"}).items():
+            self.send_header(name, value)
         self.end_headers()
         self.wfile.write(answer[1])
 

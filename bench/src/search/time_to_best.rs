@@ -41,7 +41,7 @@ pub fn time_to_best(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let runs = run_seeds(tables, seeds, workers, |_| search.clone())?;
     let mut pairs = Vec::new();
     for (table, runs) in tables.iter().zip(runs.chunks(seeds as usize)) {
-        let columns = read_table(&table.path)?;
+        let columns = read_table(&table.path, None)?;
         for (seed, run) in (1..).zip(runs) {
             let theirs = hyperband(table, &columns, &table.spec("random", seed, &search))?;
             let ours = seconds_to_best(table, &run.document.best_over_time);

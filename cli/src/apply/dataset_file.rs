@@ -19,6 +19,8 @@ pub struct DatasetFile {
     pub name: String,
     source: Remote,
     incremental: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encoding: Option<String>,
     types: BTreeMap<String, String>,
     schema: BTreeMap<String, String>,
     key: Vec<String>,
@@ -44,7 +46,10 @@ impl DatasetFile {
             is_named: true,
             remote,
             types: self.types.clone(),
-            reading: Reading::default(),
+            reading: Reading {
+                encoding: self.encoding.clone(),
+                ..Reading::default()
+            },
             schema: self.schema.clone(),
             key: self.key.clone(),
             checks: self.checks.clone(),

@@ -103,6 +103,8 @@ pub struct UpdateDataset {
     /// Run the stored command if it is the one that the last update on this machine has shown
     #[arg(long)]
     pub run_command: bool,
+    #[command(flatten)]
+    pub text: EncodingArg,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -114,6 +116,14 @@ pub struct DiffDatasets {
     /// Also write a report as a web page
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
+}
+
+/// For commands that know the other settings of a file.
+#[derive(Clone, Debug, Args)]
+pub struct EncodingArg {
+    /// Encoding of text files, such as windows-1252
+    #[arg(long)]
+    pub encoding: Option<String>,
 }
 
 /// How to read files. Settings that are not given are detected.

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use bonfire_serving::model::Threshold;
 use clap::{Args, Subcommand};
 
+use super::dataset::EncodingArg;
+
 #[derive(Clone, Debug, Args)]
 pub struct Predict {
     /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest
@@ -25,6 +27,8 @@ pub struct Predict {
     /// CSV: put ' before each text that a spreadsheet would compute as a formula
     #[arg(long)]
     pub escape_formulas: bool,
+    #[command(flatten)]
+    pub text: EncodingArg,
     /// Two classes: predict the positive one if it has at least this probability, such as 0.2;
     /// best-f1 chooses it on the validation rows
     #[arg(long, value_name = "P|best-f1", value_parser = parse_threshold)]
@@ -79,6 +83,8 @@ pub struct Evaluate {
     pub model: String,
     /// File with labelled rows, or a folder with a folder of images for each class
     pub file: PathBuf,
+    #[command(flatten)]
+    pub text: EncodingArg,
     /// Also write a report as a web page
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
@@ -95,6 +101,8 @@ pub struct Explain {
     pub model: String,
     /// File with labelled rows [default: the model's validation rows]
     pub file: Option<PathBuf>,
+    #[command(flatten)]
+    pub text: EncodingArg,
 }
 
 #[derive(Clone, Debug, Args)]

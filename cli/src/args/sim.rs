@@ -19,6 +19,8 @@ pub struct Sim {
     /// or .json)
     #[arg(long, value_name = "FILE")]
     pub table: PathBuf,
+    #[command(flatten)]
+    pub text: super::dataset::EncodingArg,
     /// Column with the final value of the objective
     #[arg(long, value_name = "COLUMN", default_value = "metric")]
     pub metric: String,

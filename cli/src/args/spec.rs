@@ -49,7 +49,7 @@ impl SpecArgs {
         source
             .take(TEXT_BYTES_MAX as u64 + 1)
             .read_to_end(&mut text)?;
-        Ok(text)
+        Ok(bonfire_domain::text::to_utf8(text))
     }
 }
 

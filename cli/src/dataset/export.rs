@@ -43,7 +43,7 @@ pub async fn export(global: &Global, name: &str, file: &Path, escapes: bool) -> 
     }
 
     let mut formulas = Formulas::of_file(Some(file), escapes);
-    files::write_edited_rows(&dataset, folder, writer, |block| formulas.check(block))?;
+    files::export_rows(&dataset, folder, writer, |block| formulas.check(block))?;
     formulas.warn_unless_escaped();
     let rows = dataset.rows;
     let file = file.display().to_string();

@@ -1,103 +1,80 @@
 //! Reads runs from an MLflow server.
 
+use std::time::Duration;
+
 use bonfire_client::Error;
-use bonfire_client::api::{self, artifact_path, escape};
+use bonfire_client::api::artifact_path;
 use bonfire_domain::model::password;
+use bonfire_mlflow::{Client, Failure, FailureKind, escape};
 use bonfire_proto::Token;
-use bonfire_proto::mlflow_login::MlflowLogin;
+use bonfire_proto::backoff::BackoffSchedule;
 use bonfire_sources::remote::credentials;
-use bonfire_web::{Body, Client, Problem, Response, reason};
-use bytes::Bytes;
-use http::{Method, StatusCode, header};
+use bonfire_web::{Body, Url};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
 use super::{Content, Experiment, run_id};
+use crate::output::note;
 
 /// Maximum number of experiments or runs in a response.
 const PAGE_MAX: usize = 1_000;
 /// Maximum number of metric points in a response.
 const POINTS_PAGE_MAX: usize = 25_000;
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// How often a request is repeated while the server is busy, and the shortest pauses.
+const REPEATS_MAX: u32 = 7;
+const PAUSES: BackoffSchedule =
+    BackoffSchedule::new(Duration::from_secs(1), Duration::from_secs(32));
 
 pub struct Server {
-    http: Client,
-    address: String,
+    client: Client,
     /// The address for errors.
     shown: String,
-    /// Authorization header, from the user in the address or the same environment variables that
-    /// MLflow's client uses.
-    authorization: Option<String>,
-    /// Why one of these variables is not sent.
-    withheld: Option<String>,
 }
 
 impl Server {
     /// - `is_own`: whether a token belongs to the fleet that gets the runs.
-    pub fn new(address: &str, is_own: impl Fn(&Token) -> bool) -> Result<Server, Error> {
-        let shown = password::shown(address);
+    pub fn new(
+        address: &str,
+        is_own: impl Fn(&Token) -> bool + Send + Sync + 'static,
+    ) -> Result<Server, Error> {
+        let shown = credentials(password::shown(address).trim_end_matches('/'), None).0;
         let (address, user) = credentials(&password::escape(address), None);
-        let login = MlflowLogin::from_environment(&address);
+        Url::parse(&address)
+            .map_err(|e| Error::invalid(format!("{shown} is not an address: {e}")))?;
+        let client = Client::new(address.trim_end_matches('/'), SILENCE_MAX, is_own);
         Ok(Server {
-            shown: credentials(shown.trim_end_matches('/'), None).0,
-            http: api::client()?,
-            address: address.trim_end_matches('/').to_owned(),
-            authorization: login.header(&is_own).map(str::to_owned).or(user),
-            withheld: login.withheld(&is_own),
+            client: client.map_err(Error::invalid)?.or_login(user),
+            shown,
         })
     }
 
-    async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Response, Error> {
-        let url = format!("{}{path}", self.address);
-        let mut request = self.http.request(method, &url);
-        if !body.is_empty() {
-            request = request.header(header::CONTENT_TYPE, "application/json");
-        }
-        if let Some(authorization) = &self.authorization {
-            request = request.header(header::AUTHORIZATION, authorization);
-        }
-        let response = request.body(body).send().await.map_err(|error| {
-            let what = if error.is_builder() {
-                "is not an address"
-            } else {
-                "does not answer"
+    /// Repeats a request while the server is busy.
+    async fn patiently<T>(
+        &self,
+        request: impl AsyncFn(&Client) -> Result<T, Failure>,
+    ) -> Result<T, Error> {
+        let mut repeats = 0;
+        loop {
+            let Failure { kind, text } = match request(&self.client).await {
+                Ok(answer) => return Ok(answer),
+                Err(failure) => failure,
             };
-            Error::from(Problem::of(&error, &url)).context(format!("{} {what}", self.shown))
-        })?;
-        let status = response.status();
-        if status.is_success() {
-            return Ok(response);
-        }
-        let body = response.bytes().await.unwrap_or_default();
-        let error: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let why = error["message"].as_str().map(|text| format!(": {text}"));
-        let text = format!(
-            "{} answered {status}{}",
-            self.shown,
-            why.unwrap_or_default()
-        );
-        let needs_login = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
-        match &self.withheld {
-            Some(why) if needs_login => Err(Error::failed(format!("{text}; {why}"))),
-            _ => Err(Error::failed(text)),
+            let text = format!("{}: {text}", self.shown);
+            match kind {
+                FailureKind::Busy if repeats < REPEATS_MAX => note(&text),
+                FailureKind::Busy | FailureKind::Unreachable => {
+                    return Err(Error::unreachable(text));
+                }
+                _ => return Err(Error::failed(text)),
+            }
+            tokio::time::sleep(PAUSES.nth(repeats)).await;
+            repeats += 1;
         }
     }
 
-    async fn call(&self, method: Method, path: &str, body: Value) -> Result<Value, Error> {
-        let body = match body {
-            Value::Null => Bytes::new(),
-            body => body.to_string().into(),
-        };
-        let response = self
-            .send(method, &format!("/api/2.0/mlflow/{path}"), body)
-            .await?;
-        let unreadable = |e: String| {
-            Error::failed(format!(
-                "the response of {} cannot be read: {e}",
-                self.shown
-            ))
-        };
-        let body = response.bytes().await.map_err(|e| reason(&e));
-        serde_json::from_slice(&body.map_err(unreadable)?).map_err(|e| unreadable(e.to_string()))
+    async fn get(&self, call: &str) -> Result<Value, Error> {
+        self.patiently(async |client| client.get(call).await).await
     }
 
     /// The results of a search from all pages.
@@ -106,7 +83,9 @@ impl Server {
     async fn search(&self, path: &str, field: &str, mut body: Value) -> Result<Vec<Value>, Error> {
         let mut all = Vec::new();
         loop {
-            let mut page = self.call(Method::POST, path, body.clone()).await?;
+            let mut page: Value = self
+                .patiently(async |client| client.post(path, &body).await)
+                .await?;
             if let Value::Array(items) = page[field].take() {
                 all.extend(items);
             }
@@ -147,7 +126,7 @@ impl Server {
         let mut all = Vec::new();
         let mut path = first.clone();
         loop {
-            let mut page = self.call(Method::GET, &path, Value::Null).await?;
+            let mut page = self.get(&path).await?;
             if let Value::Array(points) = page["metrics"].take() {
                 all.extend(points);
             }
@@ -169,7 +148,7 @@ impl Server {
                 run_id(run),
                 escape(&folder)
             );
-            let found = self.call(Method::GET, &path, Value::Null).await?;
+            let found = self.get(&path).await?;
             for entry in found["files"].as_array().into_iter().flatten() {
                 let path = entry["path"].as_str().unwrap_or_default().to_owned();
                 if entry["is_dir"] == true {
@@ -193,7 +172,9 @@ impl Server {
                 run_id(run)
             ),
         };
-        let response = self.send(Method::GET, &path, Bytes::new()).await?;
+        let response = self
+            .patiently(async |client| client.download(&path).await)
+            .await?;
         Ok(Body::from(response).map_err(std::io::Error::other).boxed())
     }
 }
@@ -205,8 +186,7 @@ mod tests {
     #[test]
     fn errors_do_not_show_the_password() {
         let server = Server::new("https://ann:secret@mlflow.example.org/", |_| false).unwrap();
-        assert_eq!(server.address, "https://mlflow.example.org");
-        assert!(server.authorization.is_some());
+        assert_eq!(server.client.address(), "https://mlflow.example.org");
         for password in ["a/TOP", "TOP@b/TOP"] {
             let address = format!("https://ann:{password}@example.org");
             let server = Server::new(&address, |_| false).unwrap();

@@ -68,6 +68,7 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
     }
 
     let (mut trained, link) = super::find(global, &args.model).await?;
+    trained.encoding.clone_from(&args.text.encoding);
     if let Ok(spec) = trained.spec()
         && let Some(decoder) = spec.model.decoder()
     {

@@ -53,7 +53,8 @@ pub struct ColumnImportance {
 }
 
 pub async fn explain(global: &Global, args: &Explain) -> Outcome {
-    let (trained, client) = super::find(global, &args.model).await?;
+    let (mut trained, client) = super::find(global, &args.model).await?;
+    trained.encoding.clone_from(&args.text.encoding);
     let mut columns = trained.labelled_columns()?;
     let mut sample = empty_sample(&columns).ok_or_else(|| {
         Error::invalid(format!(

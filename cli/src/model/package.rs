@@ -12,6 +12,9 @@ use bonfire_client::{Error, cannot_write};
 use bonfire_serving::manifests::{self, PORT};
 use bonfire_serving::model::TrainedModel;
 use flate2::{Compression, GzBuilder};
+use object::NativeEndian;
+use object::elf::FileHeader64;
+use object::read::elf::{FileHeader, ProgramHeader};
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
@@ -283,24 +286,13 @@ fn links_to(library: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(links)
 }
 
-/// Path of the dynamic loader that a 64-bit executable names. Source: `elf(5)`.
+/// Path of the dynamic loader that a 64-bit executable names.
 fn dynamic_loader(program: &[u8]) -> Option<String> {
-    const INTERPRETER: u64 = 3;
-    let number = |at: usize, bytes: usize| {
-        let digits = program.get(at..at + bytes)?.iter().rev();
-        Some(digits.fold(0u64, |number, byte| number << 8 | u64::from(*byte)))
-    };
-    let offset = |at: usize| usize::try_from(number(at, 8)?).ok();
-    let table = offset(32)?;
-    let size = number(54, 2)? as usize;
-    let count = number(56, 2)? as usize;
-    let mut headers = (0..count).map(|header| table + header * size);
-    let header = headers.find(|at| number(*at, 4) == Some(INTERPRETER))?;
-    let from = offset(header + 8)?;
-    let length = offset(header + 32)?;
-    let path = program.get(from..from + length)?;
-    let path = std::str::from_utf8(path).ok()?;
-    Some(path.trim_end_matches('\0').to_owned())
+    let header = FileHeader64::<NativeEndian>::parse(program).ok()?;
+    let endian = header.endian().ok()?;
+    let mut segments = header.program_headers(endian, program).ok()?.iter();
+    let path = segments.find_map(|segment| segment.interpreter(endian, program).ok()?)?;
+    str::from_utf8(path).ok().map(str::to_owned)
 }
 
 /// Creates an archive that only depends on paths, contents and modes.

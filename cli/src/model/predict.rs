@@ -24,6 +24,7 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
     }
 
     let (mut trained, link) = super::find(global, &args.model).await?;
+    trained.encoding.clone_from(&args.text.encoding);
     trained
         .set_threshold(link.as_deref(), args.threshold)
         .await?;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bonfire_client::sweep::follow::Followed;
+use bonfire_client::sweep::pipeline::with_ancestors;
 use bonfire_client::{Error, ErrorKind, RECONNECTING, documents};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::messages::command::SweepAction;
@@ -244,10 +245,7 @@ impl Foreground {
             && let Some(mut workers) = self.link.reserve_workers()
         {
             let rows = documents::sweeps(fleet).await?;
-            let kept = super::pipeline::with_ancestors(
-                &rows,
-                self.kept.iter().map(String::as_str).chain(keep),
-            );
+            let kept = with_ancestors(&rows, self.kept.iter().map(String::as_str).chain(keep));
             for row in &rows {
                 let waits = row.step.iter().any(|step| step.waits);
                 let would_run = row.state == SweepStatus::Running && !row.external && !waits;

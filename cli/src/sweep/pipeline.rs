@@ -3,7 +3,6 @@
 mod report;
 pub(super) mod resume;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bonfire_client::sweep::history::History;
@@ -423,30 +422,6 @@ async fn pause_others(front: &mut Foreground, names: &[String]) -> Result<(), Er
             .await?;
     }
     Ok(())
-}
-
-/// These sweeps, and all sweeps that come before them.
-pub(super) fn with_ancestors<'a>(
-    rows: &'a [SweepRow],
-    names: impl Iterator<Item = &'a str>,
-) -> BTreeSet<&'a str> {
-    let mut steps: BTreeMap<&str, &StepDocument> = rows
-        .iter()
-        .filter_map(|row| Some((row.sweep.as_str(), row.step.as_ref()?)))
-        .collect();
-    let mut open: Vec<&str> = names.collect();
-    let mut found = BTreeSet::new();
-    while let Some(name) = open.pop() {
-        found.insert(name);
-        open.extend(
-            steps
-                .remove(name)
-                .into_iter()
-                .flat_map(|step| &step.predecessors)
-                .map(|one| one.sweep.as_str()),
-        );
-    }
-    found
 }
 
 /// Lines for `sweep show`.

@@ -48,7 +48,7 @@ pub async fn run(global: &Global, selector: &str) -> Outcome {
         let has_caught_up = document.page.is_some()
             && document.unsent_trials == Some(0)
             && document.problem.is_none();
-        document.complete || (is_running && has_caught_up)
+        document.settled || (is_running && has_caught_up)
     };
     let document = wait(&link, sweep, SEND_PATIENCE, is_done).await?;
 
@@ -77,7 +77,7 @@ pub async fn finish(
     let deadline = tokio::time::Instant::now() + RUN_WAIT_MAX;
     for sweep in sweeps {
         if waits {
-            let is_done = |document: &MlflowDocument| document.complete || !document.sending;
+            let is_done = |document: &MlflowDocument| document.settled || !document.sending;
             waits = tokio::select! {
                 () = signals.next() => false,
                 () = tokio::time::sleep_until(deadline) => false,
@@ -92,7 +92,7 @@ pub async fn finish(
             ));
             continue;
         };
-        if document.complete {
+        if document.settled {
             note(&format!("{sweep} in MLflow: {}", state(&document)));
         } else if document.problem.is_none() {
             warn_always(&unsent(link, sweep, &document, "the wait has ended"));
@@ -106,10 +106,10 @@ pub async fn finish(
 /// Gives the server a moment to get the rest of a sweep that has ended. Returns the server's
 /// address if it still lacks something.
 pub async fn server_without_results(link: &Link, sweep: &str) -> Option<String> {
-    let is_done = |document: &MlflowDocument| document.complete || !document.sending;
+    let is_done = |document: &MlflowDocument| document.settled || !document.sending;
     let _ = tokio::time::timeout(RUN_WAIT_MAX, wait(link, sweep, RUN_PATIENCE, is_done)).await;
     let document = fetch(link, sweep).await.ok()?;
-    document.lacks_results().then_some(document.server)
+    (!document.complete).then_some(document.server)
 }
 
 async fn fetch(link: &Link, sweep: &str) -> Result<MlflowDocument, Error> {
@@ -152,8 +152,7 @@ async fn wait(
 pub fn state(document: &MlflowDocument) -> String {
     let place = text::visible(document.page.as_ref().unwrap_or(&document.server));
     match document.unsent_trials {
-        _ if document.complete => place,
-        Some(0) if document.problem.is_none() => place,
+        Some(0) if document.problem.is_none() && document.refused.is_empty() => place,
         Some(trials @ 1..) => format!("{place} ({} to send)", text::count(trials.into(), "trial")),
         _ => format!("{place} (not all sent)"),
     }

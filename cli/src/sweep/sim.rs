@@ -48,7 +48,7 @@ fn simulate(args: &Sim) -> Result<SimDocument, Error> {
         return Err(Error::invalid(text).hint("leave search.from out"));
     }
 
-    let columns = read_table(&args.table)?;
+    let columns = read_table(&args.table, args.text.encoding.as_deref())?;
     let names = Columns {
         metric: args.metric.clone(),
         cost: args.cost.clone(),

@@ -65,7 +65,7 @@ pub(super) async fn export(
     // These rows are for other programs, so their texts stay as they are.
     let mut formulas = Formulas::of_file(Some(args.file()), false);
     let mut first = 0;
-    files::write_edited_rows(&dataset, folder.path(), writer, |block| {
+    files::export_rows(&dataset, folder.path(), writer, |block| {
         let rows = block.first().map_or(0, |(_, cells)| cells.len());
         for (_, cells) in block.iter_mut() {
             let mut parts = parts[first..].iter();

@@ -5,6 +5,8 @@ mod events;
 mod folder;
 mod run;
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 
 use bonfire_client::documents::{self, MetricPoint};
@@ -12,7 +14,7 @@ use bonfire_client::{Error, text};
 use bonfire_domain::view::{SweepDocument, TrialDocument, TrialRow, run_id};
 use serde_json::{Value, json};
 
-use self::events::Scalar;
+use self::events::{Hyperparameter, Scalar};
 use self::run::Run;
 use crate::args::{ExportTrial, Global, TrialFormat};
 use crate::connect::{IfMissing, Link};
@@ -43,7 +45,7 @@ pub async fn export_trial(global: &Global, args: &ExportTrial) -> Outcome {
     let row = sweep.trials.iter().find(|row| row.trial == name);
     let standing = row.map(|row| standing(&sweep, row)).unwrap_or_default();
     let mut exported = Exported::default();
-    let mut run = begin_run(trial, standing);
+    let mut run = begin_run(trial, standing, &mixed_names(&link, &sweep.sweep).await?);
     let mut points = documents::metrics(&link.fleet, &name, &[]).await?;
     while let Some(batch) = points.next().await? {
         exported.add_points(&mut run, batch);
@@ -68,6 +70,7 @@ pub async fn export_sweep(global: &Global, selector: &str, logdir: &Path) -> Out
     let total = sweep.trials.len() as u64;
     let mut exported = Exported::default();
     let mut transfer = Transfer::new("exporting", "trials");
+    let mixed = mixed_names(&link, &sweep.sweep).await?;
     let mut trials = documents::trials(&link.fleet, &sweep.sweep).await?;
     let mut points = documents::points(&link.fleet, &sweep.sweep).await?;
     let mut entry = points.next_entry().await?;
@@ -75,7 +78,7 @@ pub async fn export_sweep(global: &Global, selector: &str, logdir: &Path) -> Out
         let Some(trial) = trials.next_entry().await? else {
             break;
         };
-        let mut run = begin_run(trial, standing(&sweep, row));
+        let mut run = begin_run(trial, standing(&sweep, row), &mixed);
         while let Some(own) = entry.take_if(|entry| entry.trial == row.trial) {
             exported.add_points(&mut run, own.points);
             entry = points.next_entry().await?;
@@ -96,12 +99,41 @@ pub async fn export_sweep(global: &Global, selector: &str, logdir: &Path) -> Out
     Ok(Exit::Done)
 }
 
+fn hyperparameters(trial: TrialDocument) -> BTreeMap<String, Value> {
+    let mut all = trial.row.parameters;
+    all.extend(trial.hyperparameters);
+    all
+}
+
+/// The hyperparameters whose kind differs between trials, such as `none` and `1.0`. TensorBoard can
+/// only sort and filter them if all are texts.
+async fn mixed_names(link: &Link, sweep: &str) -> Result<BTreeSet<String>, Error> {
+    let mut first_kinds = BTreeMap::new();
+    let mut mixed = BTreeSet::new();
+    let mut trials = documents::trials(&link.fleet, sweep).await?;
+    while let Some(trial) = trials.next_entry().await? {
+        for (name, value) in hyperparameters(trial) {
+            let kind = discriminant(&Hyperparameter::of(&value));
+            if *first_kinds.entry(name.clone()).or_insert(kind) != kind {
+                mixed.insert(name);
+            }
+        }
+    }
+    Ok(mixed)
+}
+
 /// A run that has no points yet.
-fn begin_run(trial: TrialDocument, standing: Standing) -> Run {
-    let mut hyperparameters = trial.row.parameters;
-    hyperparameters.extend(trial.hyperparameters);
-    hyperparameters.extend(standing);
-    Run::with_hyperparameters(events::session_start(&hyperparameters))
+fn begin_run(trial: TrialDocument, standing: Standing, mixed: &BTreeSet<String>) -> Run {
+    let convert = |(name, value): (String, Value)| {
+        let value = if mixed.contains(&name) {
+            Hyperparameter::text(&value)
+        } else {
+            Hyperparameter::of(&value)
+        };
+        (name, value)
+    };
+    let all = hyperparameters(trial).into_iter().chain(standing);
+    Run::with_hyperparameters(events::session_start(all.map(convert)))
 }
 
 impl Exported {

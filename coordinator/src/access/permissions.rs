@@ -67,6 +67,7 @@ pub(crate) enum Group {
 const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Public,      "GET",        "/healthz"),
     (Group::Public,      "GET",        "/readyz"),
+    (Group::Public,      "POST",       "/grpc.health.v1.Health/Check"),
     (Group::Connect,     "POST",       "/bonfire.v1.Control/Hello"),
     (Group::Connect,     "POST",       "/bonfire.v1.Worker/FetchPrepared|FetchDataset"),
     (Group::Connect,     "GET",        "/v1/blobs/*"),

@@ -84,7 +84,7 @@ pub(crate) async fn check_sent(context: &Context, id: SweepId) -> Result<(), Com
     }
 
     let has_trials = sweep.counts().values().any(|count| *count > 0);
-    if has_trials && document.lacks_results() {
+    if has_trials && !document.complete {
         return Err(CommandError::InvalidRequest(format!(
             "{} lacks a part of its results: send them with bonfire sweep send {}, or add --force to delete their only copy",
             document.server, sweep.name

@@ -6,11 +6,8 @@
 //! new leader, or a leader that has lost an answer, finds out from the server how to go on.
 
 mod bodies;
-mod certificates;
 mod description;
-mod failure;
 mod known_run;
-mod names;
 mod run;
 mod schedule;
 mod server;
@@ -26,6 +23,7 @@ use bonfire_domain::messages::restore_mark::RestoreMark;
 use bonfire_domain::model::mlflow::MlflowRecord;
 use bonfire_domain::view::MlflowDocument;
 use bonfire_domain::{SweepId, WallMs};
+use bonfire_mlflow::Failure;
 use tokio_util::sync::CancellationToken;
 
 use crate::app::{App, AppError};
@@ -33,7 +31,6 @@ use crate::observe::metrics::Metrics;
 use crate::observe::metrics::mlflow::UnsentRuns;
 use crate::tracking::runs::Runs;
 use crate::tracking::tracker::Tracker;
-use failure::Failure;
 
 pub(crate) use description::Links;
 pub(crate) use server::Server;
@@ -203,8 +200,10 @@ impl Mlflow {
         let batches = self.parts.tracker.count_batches(Some(id)).await.ok()?;
         let revision = sweep.results_revision(batches.iter().map(|(_, count)| count).sum());
         let is_requested = lock(&self.requested).contains_key(&id);
+        let is_settled = revision.is_some() && revision == record.sent && !is_requested;
         let mut document = MlflowDocument {
-            complete: revision.is_some() && revision == record.sent && !is_requested,
+            complete: is_settled && record.refused.is_empty(),
+            settled: is_settled,
             sending: self.address() == Some(&record.server),
             server: record.server,
             page: record.page,
@@ -213,7 +212,7 @@ impl Mlflow {
             refused: record.refused,
         };
 
-        if document.complete {
+        if is_settled {
             document.unsent_trials = Some(0);
         } else if document.sending {
             let status = lock(&self.statuses).get(&id).cloned().unwrap_or_default();

@@ -9,7 +9,7 @@ use bonfire_domain::model::secrets::Secrets;
 use bonfire_domain::spec::Notify;
 use bonfire_domain::view::alerts::{AlertDocument, WEBHOOK_FAILING};
 use bonfire_proto::backoff::BackoffSchedule;
-use bonfire_web::Client;
+use bonfire_web::{Client, retry_after};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, Uri, header};
 use ring::hmac;
@@ -21,8 +21,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPTS: u32 = 6;
 const PAUSES: BackoffSchedule =
     BackoffSchedule::new(Duration::from_secs(1), Duration::from_secs(16));
-/// A longer `Retry-After` counts as this time.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
+/// Discord refuses a message of more than 2,000 characters, and counts some characters twice.
+const TEXT_UNITS_MAX: usize = 2_000;
 /// How long a failure is shown, unless the webhook accepts a later message.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 const FAILURES_MAX: usize = 100;
@@ -85,7 +85,7 @@ impl Webhooks {
     pub(crate) async fn send(&self, webhook: &Webhook, mut body: Value) -> Delivery {
         hide_secrets(&mut body);
         if let Some(Value::String(text)) = body.get_mut("text") {
-            *text = without_markup(text);
+            *text = within_limit(without_markup(text));
         }
         let bytes = Bytes::from(body.to_string());
         let turn = self.turn(&webhook.notify.url);
@@ -228,19 +228,6 @@ pub(crate) fn warn_of_missing_key(notify: &Notify) {
     }
 }
 
-/// The header has a number of seconds, or a date.
-fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
-    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
-    let pause = match text.parse::<f64>() {
-        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok()?,
-        Err(_) => httpdate::parse_http_date(text)
-            .ok()?
-            .duration_since(now)
-            .ok()?,
-    };
-    Some(pause.min(RETRY_AFTER_MAX))
-}
-
 /// Hides what the log hides, in the fields that may quote an error. The other fields stay exact,
 /// because receivers act on names and states.
 fn hide_secrets(body: &mut Value) {
@@ -268,6 +255,16 @@ fn without_markup(text: &str) -> String {
     text
 }
 
+/// Cuts a text that a chat would refuse. The other fields of the message stay whole.
+fn within_limit(text: String) -> String {
+    let units: Vec<u16> = text.encode_utf16().collect();
+    if units.len() <= TEXT_UNITS_MAX {
+        return text;
+    }
+    let start = char::decode_utf16(units[..TEXT_UNITS_MAX - 3].iter().copied());
+    start.flatten().chain("...".chars()).collect()
+}
+
 /// The signature of a message: HMAC-SHA256 in hexadecimal digits.
 fn sign(key: &str, body: &[u8]) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
@@ -288,20 +285,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retry_after_is_a_number_or_a_date() {
-        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_000);
-        for (text, expected_ms) in [
-            ("7", Some(7_000)),
-            ("0.5", Some(500)),
-            ("Tue, 14 Nov 2023 22:13:29 GMT", Some(9_000)),
-            ("Tue, 14 Nov 2023 22:00:00 GMT", None),
-            ("99999999", Some(3_600_000)),
-            ("-1", None),
-            ("soon", None),
-        ] {
-            let headers = HeaderMap::from_iter([(header::RETRY_AFTER, text.parse().unwrap())]);
-            let found = retry_after(&headers, now).map(|pause| pause.as_millis());
-            assert_eq!(found, expected_ms, "{text}");
+    fn a_long_text_fits_the_limit_of_a_chat() {
+        assert_eq!(within_limit("a".repeat(2_000)).len(), 2_000);
+        for letter in ["a", "\u{1f525}"] {
+            let text = within_limit(letter.repeat(2_001));
+            assert!(
+                (1_990..=2_000).contains(&text.encode_utf16().count()) && text.ends_with("...")
+            );
         }
     }
 

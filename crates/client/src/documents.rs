@@ -436,14 +436,10 @@ pub async fn any_manifest(
     version: Option<&str>,
 ) -> Result<DatasetManifest, Error> {
     let document: DatasetDocument = dataset(fleet, name).await?;
-    let found = match version {
-        None => Some(&document.version),
-        Some(prefix) => document
-            .versions
-            .iter()
-            .find(|v| !prefix.is_empty() && v.starts_with(prefix)),
-    };
-    let digest = found.and_then(|text| Digest::parse(text)).ok_or_else(|| {
+    let versions = document.versions.iter().map(String::as_str);
+    let versions: Vec<Digest> = versions.filter_map(Digest::parse).collect();
+    let prefix = version.or(Some(&document.version));
+    let digest = bonfire_domain::dataset::select_version(&versions, prefix).ok_or_else(|| {
         Error::not_found(format!(
             "dataset {name} has no version {}",
             version.unwrap_or_default()

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+pub use bonfire_domain::spec::parse_duration;
 pub use bonfire_domain::view::figures::{number, seconds};
 use serde_json::Value;
 
@@ -13,27 +14,6 @@ pub fn epochs(epochs: f64) -> String {
 
 pub fn optional(value: Option<f64>) -> String {
     value.map_or_else(|| "-".to_owned(), number)
-}
-
-/// Parses a duration such as `90m`.
-///
-/// # Errors
-/// The text is none.
-pub fn parse_duration(text: &str) -> Result<std::time::Duration, String> {
-    let (number, unit) = text.split_at(text.len() - text.chars().last().map_or(0, char::len_utf8));
-    let unit_seconds = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3_600,
-        "d" => 86_400,
-        "w" => 604_800,
-        _ => 0,
-    };
-    let number: Option<u64> = number.parse().ok().filter(|_| unit_seconds > 0);
-    let seconds = number
-        .and_then(|number: u64| number.checked_mul(unit_seconds))
-        .ok_or_else(|| format!("{text:?} is not a duration such as 90m, 12h or 7d"))?;
-    Ok(std::time::Duration::from_secs(seconds))
 }
 
 /// For example `12.4 MiB`.

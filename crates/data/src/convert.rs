@@ -23,6 +23,7 @@ use crate::arrow::compute::{concat_batches, filter_record_batch};
 use crate::arrow::datatypes::{DataType, Field, Schema as ArrowSchema, SchemaRef};
 use crate::arrow::error::ArrowError;
 use bonfire_spec::dataset::ENCODED;
+use bonfire_spec::dates::DateFormat;
 use bonfire_spec::excerpt;
 use bonfire_spec::spec::ColumnKind;
 use serde_json::Value;
@@ -34,7 +35,6 @@ use self::values::InvalidRows;
 pub use self::values::bytes_as_text;
 pub(crate) use self::values::{as_text, json_text, text_as_number};
 use crate::block::{block_rows, map_columns};
-use crate::date::DateFormat;
 use crate::error::DataError;
 use crate::nulls::NullValues;
 use crate::number::Decimal;
@@ -57,6 +57,8 @@ pub(crate) struct ColumnPlan {
     pub has_byte_pixels: bool,
     /// How numbers are parsed if a numeric column has text.
     pub number_format: NumberFormat,
+    /// For numbers: whether they are dates, in seconds since 1970.
+    pub dates: bool,
     pub nulls: Arc<NullValues>,
 }
 

@@ -228,6 +228,7 @@ impl VersionWriter {
             forced: true,
             is_for_model: false,
             takes_truth_values: false,
+            dates: column.dates,
             has_byte_pixels: *field.data_type()
                 == DataType::FixedSizeBinary(i32::try_from(column.width).unwrap_or_default()),
             number_format: NumberFormat::Number(Decimal::Point),

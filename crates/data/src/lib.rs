@@ -72,5 +72,7 @@ pub use prepared::{Prepared, map_blob};
 pub use remote::{BlobReader, CHUNKS_EXTENSION, PieceLimits, RemotePart};
 pub use sample::{RowSample, SampleLabels, TextCounts};
 pub use source::{COMPRESSED, EXTENSIONS, FILES_MAX, ImageSets, image_sets};
-pub use table::{Cell, Table, TableFormat, TableWriter, read_table, write_table};
+pub use table::{
+    Cell, DatePrecision, Table, TableFormat, TableWriter, date_columns, read_table, write_table,
+};
 pub use tokenizer::Tokenizer;

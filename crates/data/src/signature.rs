@@ -98,6 +98,14 @@ pub(crate) fn recognise(start: &[u8]) -> Option<Signature> {
     found.map(|&(_, _, name, family)| Signature { name, family })
 }
 
+pub(crate) const LFS_POINTER: &str = "a pointer of Git LFS";
+
+/// Whether a text begins as the answer of a web server does, unlike an exported table.
+pub(crate) fn is_whole_page(text: &[u8]) -> bool {
+    let start = text[..text.len().min(START_BYTES)].to_ascii_lowercase();
+    start.starts_with(b"<!doctype html") || start.starts_with(b"<html")
+}
+
 /// The name of the format of a text that is no data, such as what a failed download leaves.
 pub(crate) fn markup(start: &[u8]) -> Option<&'static str> {
     let start = &start[..start.len().min(START_BYTES)];
@@ -106,7 +114,7 @@ pub(crate) fn markup(start: &[u8]) -> Option<&'static str> {
     let begins = |tags: &[&str]| tags.iter().any(|tag| text.starts_with(tag));
     let is_xml = begins(&["<?xml", "<!--"]);
     if begins(&["version https://git-lfs"]) {
-        Some("a pointer of Git LFS")
+        Some(LFS_POINTER)
     } else if begins(&["<svg"]) || (is_xml && text.contains("<svg")) {
         Some("an SVG image")
     } else if begins(&[

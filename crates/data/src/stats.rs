@@ -377,6 +377,7 @@ impl ColumnStatistics {
             },
             top,
             bytes: has_bytes.then_some(self.bytes),
+            dates: plan.dates,
         }
     }
 }

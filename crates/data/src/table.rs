@@ -1,5 +1,6 @@
 //! Reads and writes small tables in memory: for exports, and for tables of known results.
 
+mod dates;
 mod read;
 mod stream;
 
@@ -16,6 +17,7 @@ use bonfire_spec::spec::value_json;
 use crate::error::DataError;
 use crate::number;
 
+pub use self::dates::{DatePrecision, date_columns};
 pub use self::read::read_table;
 pub(crate) use self::read::{cells, cells_of, json_cell};
 pub use self::stream::TableWriter;
@@ -160,7 +162,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(format!("t.{extension}"));
         write_table(&path, &table(), format).unwrap();
-        assert_eq!(read_table(&path).unwrap(), *expected);
+        assert_eq!(read_table(&path, None).unwrap(), *expected);
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 
@@ -184,7 +186,7 @@ mod tests {
             let path = directory.path().join(format!("t.{extension}"));
             let empty = vec![("a".to_owned(), Vec::new())];
             write_table(&path, &empty, format).unwrap();
-            assert_eq!(read_table(&path).unwrap(), empty);
+            assert_eq!(read_table(&path, None).unwrap(), empty);
         }
     }
 

@@ -16,7 +16,7 @@ pub mod view;
 pub use bonfire_search as search;
 pub use bonfire_spec::{
     batch, classes, dataset, description, draft, drift, glob, id, json, meaning, network, numerics,
-    scoring, spec, validate,
+    scoring, spec, text, validate,
 };
 pub use cluster::Cluster;
 pub use id::{

@@ -1,6 +1,6 @@
 """For `bonfire init -- COMMAND` and the rehearsal: notes the options, metrics and files of a script.
 
-`cli/src/sweep/survey.rs` reads the notes. All guesses are made beside that file.
+`crates/draft/src/survey.rs` reads the notes. All guesses are made beside that file.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
@@ -48,6 +48,21 @@ fn make_writable(folder: &Path) {
             make_writable(&entry.path());
         }
     }
+}
+
+/// The path of a folder's only file or folder, or of the folder itself if it has several.
+///
+/// # Errors
+/// It is empty or cannot be read.
+pub fn only_entry(folder: &Path) -> io::Result<PathBuf> {
+    let mut entries = fs::read_dir(folder)?;
+    let first = entries
+        .next()
+        .ok_or_else(|| io::Error::other("it is empty"))??;
+    Ok(match entries.next() {
+        None => first.path(),
+        Some(_) => folder.to_owned(),
+    })
 }
 
 /// Moves a file or folder. Files that are in the way are replaced, and folders are merged.

@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use bonfire_domain::model::checkpoint::ORIGIN_FILE;
-use bonfire_launch::files::{move_into, remove};
+use bonfire_launch::files::{move_into, only_entry, remove};
 use bonfire_runtime::protocol::draft::{UNPACKED, UNPACKED_BESIDE};
 use bonfire_runtime::protocol::frames::LocalBlob;
 use bonfire_runtime::protocol::spool::{
@@ -219,18 +219,6 @@ impl AttemptFolder {
         }
         Ok((path, Some(origin)))
     }
-}
-
-/// The only file or folder in a folder, or the folder itself if there are several entries.
-fn only_entry(folder: &Path) -> io::Result<PathBuf> {
-    let mut entries = fs::read_dir(folder)?;
-    let first = entries
-        .next()
-        .ok_or_else(|| io::Error::other("it is empty"))??;
-    Ok(match entries.next() {
-        None => first.path(),
-        Some(_) => folder.to_owned(),
-    })
 }
 
 /// Unpacks a program's archive.

@@ -237,6 +237,8 @@ impl<'a> ProgramLaunch<'a> {
         // A program may use its own MLflow server.
         if !variables.0.contains_key(MLFLOW_URI) {
             variables.0.extend(local.mlflow_variables.iter().cloned());
+            // MLflow's client would refuse our address, which has no workspaces.
+            variables.0.remove("MLFLOW_WORKSPACE");
             variables.exclude_from_proxy();
         }
 

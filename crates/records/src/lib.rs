@@ -40,8 +40,8 @@ pub use monitor::{ColumnDrift, MonitorReport, Quality, Report, drifts, monitor_r
 pub use owners::{OWNER_TAG, Owned, Ownership, model_names};
 pub use read::{
     Experiment, FileEntry, LoggedFile, Metric, Page, Pair, Run, RunData, RunInfo, all_values,
-    digests, experiment, experiment_by_name, file, files, files_in, files_of_run, history, run,
-    run_info,
+    children, digests, experiment, experiment_by_name, file, files, files_in, files_of_run,
+    history, run, run_info,
 };
 pub use registry::{
     AliasChange, ModelWrite, RegisteredModel, Version, alias_history, model, resolve_source,

@@ -262,6 +262,23 @@ pub fn run(connection: &Connection, id: &str) -> Result<Run, RunsError> {
     read_run(connection, info, number)
 }
 
+/// The runs that are nested directly in a run, without deleted ones, the oldest first.
+///
+/// # Errors
+/// [`RunsError::Database`].
+pub fn children(connection: &Connection, parent: &str) -> Result<Vec<Run>, RunsError> {
+    let sql = format!(
+        "{RUN} WHERE stage = 'active' AND number IN \
+         (SELECT owner FROM run_tags WHERE key = 'mlflow.parentRunId' AND value = ?1) ORDER BY number"
+    );
+    let mut statement = connection.prepare_cached(&sql)?;
+    let found: Vec<_> = statement
+        .query_map([parent], info)?
+        .collect::<Result<_, _>>()?;
+    let read = |(info, number)| read_run(connection, info, number);
+    found.into_iter().map(read).collect()
+}
+
 pub(crate) fn run_by_number(connection: &Connection, number: SqlValue) -> Result<Run, RunsError> {
     let mut statement = connection.prepare_cached(&format!("{RUN} WHERE number = ?1"))?;
     let (info, number) = statement.query_row([number], info)?;

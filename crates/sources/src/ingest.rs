@@ -389,6 +389,7 @@ async fn check_still_stored(
     let settings = |mut source: DatasetSource| {
         source.remote = source.remote.without_password();
         source.states.clear();
+        source.reading.encoding = None; // an update may change it
         source.key.retain(|_| has_own_key);
         serde_json::to_value(source).ok()
     };

@@ -113,6 +113,22 @@ pub struct Column {
     /// unknown in old versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
+    /// Whether the source had dates, which are stored as seconds since 1970. Unknown in old
+    /// versions.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub dates: bool,
+}
+
+/// The version that `NAME@PREFIX` means, or `NAME` without a prefix.
+///
+/// - `versions`: those of the dataset, the newest last.
+pub fn select_version(versions: &[Digest], prefix: Option<&str>) -> Option<Digest> {
+    match prefix {
+        None => versions.last(),
+        Some("") => None,
+        Some(prefix) => versions.iter().find(|one| one.hex().starts_with(prefix)),
+    }
+    .copied()
 }
 
 impl Column {

@@ -1,4 +1,5 @@
-//! Patterns with `*`, `?` and `[...]`, for file and column names.
+//! Patterns with `*`, `?` and `[...]`, for file and column names. The crate `glob` refuses `a**`
+//! and a `[` without its end, and `globset` gives braces a meaning. Column names have all these.
 
 use std::collections::BTreeSet;
 

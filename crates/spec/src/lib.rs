@@ -19,6 +19,7 @@ pub mod network;
 pub mod numerics;
 pub mod scoring;
 pub mod spec;
+pub mod text;
 pub mod validate;
 pub mod weights;
 

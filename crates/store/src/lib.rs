@@ -7,18 +7,22 @@
 mod atomic_file;
 pub mod blobs;
 pub mod checkout;
+mod compression;
 pub mod credentials;
 mod error;
+pub mod event_file;
 pub mod journal;
 pub mod listing;
 mod lock;
 pub mod open_files;
 pub mod ownership;
+pub mod program_archive;
 pub mod segment;
 mod space;
 
 pub use atomic_file::AtomicFile;
 pub use blobs::{BlobWriter, Check, LocalBlobs, blob_of, remove};
+pub use compression::Decompressed;
 pub use error::StoreError;
 pub use journal::Journal;
 pub use lock::Lock;

@@ -1,5 +1,6 @@
 //! Reads the configuration files of other programs, such as `~/.aws/config` and
-//! `~/.pg_service.conf`.
+//! `~/.pg_service.conf`. Libraries for INI files lack AWS's nested settings, and fail at a
+//! damaged line in another section.
 
 use std::collections::BTreeMap;
 

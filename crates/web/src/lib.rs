@@ -5,6 +5,7 @@
 pub mod bucket;
 mod certificate;
 pub mod ini;
+mod retry_after;
 mod trust;
 
 use std::error::Error as _;
@@ -16,6 +17,7 @@ use reqwest::{NoProxy, Proxy};
 
 pub use certificate::channel_binding;
 pub use reqwest::{Body, Client, ClientBuilder, Error, RequestBuilder, Response, Url};
+pub use retry_after::retry_after;
 pub use trust::{CERTIFICATES, Check, Trust, certificate_problem};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,5 +1,6 @@
 //! Decides whether the certificate of a server outside the fleet is accepted. The rules follow
-//! those of curl and psql.
+//! those of curl and psql. webpki's verifier alone refuses the certificates of many private
+//! servers, and does not check the trusted certificate itself.
 
 mod chain;
 mod refusal;

@@ -41,6 +41,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "bonfire-consensus",
             "bonfire-proto",
             "bonfire-store",
+            "bonfire-mlflow",
             "bonfire-records",
             "bonfire-web",
         ],
@@ -91,8 +92,23 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "bonfire-draft",
+        &[
+            "bonfire-client",
+            "bonfire-domain",
+            "bonfire-launch",
+            "bonfire-proto",
+            "bonfire-store",
+        ],
+    ),
+    (
+        "bonfire-mlflow",
+        &["bonfire-domain", "bonfire-proto", "bonfire-web"],
+    ),
+    (
         "bonfire-sources",
         &[
+            "bonfire-store",
             "bonfire-client",
             "bonfire-domain",
             "bonfire-proto",
@@ -119,6 +135,8 @@ const EDGES: &[(&str, &[&str])] = &[
         "bonfire",
         &[
             "bonfire-client",
+            "bonfire-draft",
+            "bonfire-mlflow",
             "bonfire-sources",
             "bonfire-serving",
             "bonfire-coordinator",

@@ -7,6 +7,7 @@ use super::{assert_clean, assert_one};
 const CLIENTS: &[&str] = &[
     "cli/",
     "crates/client/",
+    "crates/draft/",
     "crates/sources/",
     "crates/serving/",
 ];
@@ -22,7 +23,10 @@ const ALLOWED: &[(&str, &str)] = &[
         "the configuration of a published network",
     ),
     ("cli/src/mlflow.rs", "runs of another MLflow server"),
-    ("cli/src/sweep/init/wandb.rs", "the file of a sweep of W&B"),
+    (
+        "crates/draft/src/init/wandb.rs",
+        "the file of a sweep of W&B",
+    ),
     (
         "crates/client/src/sweep/here.rs",
         "the variables of the shell",

@@ -140,6 +140,8 @@ const CONFINED: &[Confined] = &[
             "crates/runtime/src/protocol",
             "crates/web/",
             "crates/client/",
+            "crates/draft/",
+            "crates/mlflow/",
             "crates/sources/",
             "crates/serving/",
         ],
@@ -161,6 +163,8 @@ const CONFINED: &[Confined] = &[
         within: &[
             "crates/web/",
             "crates/client/",
+            "crates/draft/",
+            "crates/mlflow/",
             "crates/sources/",
             "crates/serving/",
         ],

@@ -1,7 +1,10 @@
 """Files as pandas writes them are read as pandas reads them: the same rows, kinds of columns and empty cells."""
 
+import json
 import re
+import subprocess
 import zipfile
+from functools import partial
 
 import numpy as np
 import openpyxl
@@ -9,6 +12,7 @@ import pandas as pd
 import pytest
 
 from support.imported import imported
+from support.paths import BONFIRE
 
 CITIES = ["Ulm", "São Paulo", "a, b", 'the "old" town', "x;y", "München", "two\nlines", " edge "]
 
@@ -72,8 +76,68 @@ def test_csv(tmp_path, form, seed):
     path = tmp_path / "t.csv"
     table(seed).to_csv(path, **write)
     expected = pd.read_csv(path, parse_dates=["day", "at"], **read)
-    rows, kinds, _ = imported(path, tmp_path / "data")
+    rows, kinds, _ = imported(path, tmp_path / "data", *(["--encoding", "cp1252"] if form == "windows" else []))
     check(rows, kinds, expected)
+
+
+def bonfire(folder, *words):
+    return subprocess.run([BONFIRE, *words], cwd=folder, capture_output=True, text=True, timeout=120)
+
+
+def test_each_command_that_reads_rows_needs_the_code_page_and_takes_it(tmp_path):
+    rows = pd.DataFrame({"x": range(60), "city": ["Москва", "Тверь"] * 30, "y": ["да", "нет"] * 30})
+    rows.to_csv(tmp_path / "plain.csv", index=False)
+    rows.to_csv(tmp_path / "old.csv", index=False, encoding="cp1251")
+    spec = "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: { kind: mlp }\ntrain: { epochs: 1 }\n"
+    (tmp_path / "a.yaml").write_text(spec + "data: { dataset: ./old.csv, label: y, encoding: windows-1251 }")
+    assert bonfire(tmp_path, "run", "a.yaml").returncode == 0
+
+    for command in ["predict", "evaluate", "explain"]:
+        refused = bonfire(tmp_path, command, "best", "old.csv")
+        assert refused.returncode != 0 and re.search(r"old\.csv.*line 2.*--encoding", refused.stderr, re.S)
+        given = bonfire(tmp_path, command, "best", "old.csv", "--encoding", "windows-1251")
+        clean = bonfire(tmp_path, command, "best", "plain.csv")
+        assert (given.returncode, given.stdout.replace("old.csv", "plain.csv")) == (0, clean.stdout)
+
+
+def test_a_source_has_an_encoding_that_an_update_may_change(tmp_path):
+    def cities():
+        return json.loads(bonfire(tmp_path, "dataset", "show", "v", "-o", "json").stdout)["columns"][1]["top"]
+
+    (tmp_path / "v.csv").write_text("x,city\n1,Москва\n", encoding="cp1251")
+    (tmp_path / "v.yaml").write_text("kind: dataset\nname: v\nsource: { url: v.csv }\nencoding: cp1251")
+    assert bonfire(tmp_path, "apply", "v.yaml").returncode == 0
+    assert cities() == [["Москва", 1]]
+    (tmp_path / "v.csv").write_text("x,city\n1,Тверь\n", encoding="koi8-r")
+    assert bonfire(tmp_path, "dataset", "update", "v", "--encoding", "koi8-r").returncode == 0
+    assert cities() == [["Тверь", 1]]
+
+
+def test_an_export_keeps_empty_dates_and_adds_no_digits(tmp_path):
+    times = ["2024-02-29 13:14:15.123456", "1969-12-31 23:59:59.999999"]
+    pd.DataFrame({"at": times, "never": pd.to_datetime([None, None])}).to_parquet(tmp_path / "t.parquet")
+    imported(tmp_path / "t.parquet", tmp_path / "bonfire-data")
+    assert bonfire(tmp_path, "dataset", "export", "t", "out.parquet").returncode == 0
+    assert pd.read_parquet(tmp_path / "out.parquet")["never"].isna().all()
+
+    (tmp_path / "u.csv").write_text("\n".join(["at", *times]))
+    assert bonfire(tmp_path, "dataset", "add", "u.csv").returncode == 0
+    assert bonfire(tmp_path, "dataset", "export", "u", "out.csv").returncode == 0
+    assert (tmp_path / "out.csv").read_text().splitlines() == ["at", *times]
+
+
+@pytest.mark.parametrize("extension", ["csv", "jsonl", "parquet"])
+def test_an_export_has_dates_and_imports_to_the_same_rows(tmp_path, extension):
+    source = table(1)
+    source.to_csv(tmp_path / "t.csv", index=False)
+    rows, _, _ = imported(tmp_path / "t.csv", tmp_path / "bonfire-data")
+    file = tmp_path / f"out.{extension}"
+    assert bonfire(tmp_path, "dataset", "export", "t", file).returncode == 0
+
+    read = {"csv": pd.read_csv, "jsonl": partial(pd.read_json, lines=True), "parquet": pd.read_parquet}[extension]
+    for name in ["day", "at"]:
+        assert pd.to_datetime(read(file)[name], utc=True).dt.tz_localize(None).tolist() == source[name].tolist()
+    pd.testing.assert_frame_equal(imported(file, tmp_path / "again")[0], rows)
 
 
 @pytest.mark.parametrize(

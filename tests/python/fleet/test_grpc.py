@@ -163,6 +163,13 @@ result = {name: list(pool.FindServiceByName(name).methods_by_name) for name in d
     assert "Check" in services["grpc.health.v1.Health"]
 
 
+def test_the_health_check_needs_no_token(client):
+    code = """
+plain = grpc.insecure_channel(os.environ["BONFIRE_COORDINATOR"])
+result = list(plain.unary_unary("/grpc.health.v1.Health/Check")(b""))"""
+    assert client.evaluate(code) == [8, 1]  # the first field is SERVING
+
+
 def test_only_this_release_submits_and_only_the_previous_one_connects_too(client):
     code = """
 major, minor, _ = control.Hello(pb.HelloRequest()).version.split(".")

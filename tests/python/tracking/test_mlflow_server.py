@@ -2,6 +2,7 @@
 
 import base64
 import json
+import math
 import os
 import shlex
 import socket
@@ -9,6 +10,7 @@ import ssl
 import subprocess
 import sys
 import threading
+import time
 import urllib.request
 from collections import Counter
 from contextlib import contextmanager
@@ -219,7 +221,8 @@ def test_a_refused_name_or_run_holds_up_nothing_else(folder, mlflow, door):
         deleted = mlflow.runs(sweep)[f"{sweep}/0"].info.run_id
         mlflow.client.delete_run(deleted)
         folder.hold.unlink()
-        wait_until_sent(fleet, sweep)
+        wait_until(lambda: progress(fleet, sweep)["settled"], 120)
+        assert not progress(fleet, sweep)["complete"]
 
         runs = mlflow.runs(sweep)
         assert runs[sweep].info.status == runs[f"{sweep}/1"].info.status == "FINISHED"
@@ -236,6 +239,93 @@ def test_a_refused_name_or_run_holds_up_nothing_else(folder, mlflow, door):
         mlflow.client.restore_run(deleted)
         assert fleet.json("sweep", "send", sweep)["refused"] == []
         check_sweep(fleet.json, mlflow, sweep)
+
+
+def test_a_batch_that_is_too_large_is_divided(folder, mlflow, door):
+    def limit_size(call, body, forward):
+        return (413, b"<h1>Request Entity Too Large</h1>") if len(body.get("metrics", [])) > 7 else forward()
+
+    door.fault = limit_size
+    sweep = folder.json("run", folder.program("large", [1]), "--mlflow", door.url)["sweep"]
+    check_sweep(folder.json, mlflow, sweep)
+
+
+def test_a_refusal_is_shown_in_the_words_of_the_server(folder, door):
+    door.fault = lambda call, body, forward: (403, b"Invalid Host header")
+    done = folder.attempt("run", folder.program("words", [1]), "--mlflow", door.url)
+    assert "Invalid Host header" in done.stderr
+
+
+def test_a_busy_server_gets_the_pause_that_it_asks_for(folder, mlflow, door):
+    times = []
+
+    def be_busy_once(call, body, forward):
+        if call != "runs/log-batch" and not times:
+            return forward()
+        times.append(time.monotonic())
+        return forward() if len(times) > 1 else (429, b"")
+
+    door.fault, door.headers = be_busy_once, {"Retry-After": "4"}
+    with folder.fleet("--mlflow", door.url) as fleet:
+        wait_until_sent(fleet, submit(fleet, folder.program("busy", [1])))
+    assert times[1] - times[0] >= 4
+
+
+def test_the_workspace_and_the_login_are_those_of_mlflows_client(folder, door):
+    (folder.path / ".mlflow").mkdir()
+    login = "[mlflow]\nmlflow_tracking_username = ann\nmlflow_tracking_password = secret\n"
+    (folder.path / ".mlflow/credentials").write_text(login)
+    variables = {"HOME": str(folder.path), "MLFLOW_WORKSPACE": "vision"}
+    ask = f"import mlflow; mlflow.MlflowClient('{door.url}').search_experiments()"
+    subprocess.run([sys.executable, "-c", ask], env=os.environ | variables, capture_output=True, timeout=100)
+    expected = (door.requests[-1][1], door.workspaces[-1])
+    assert expected == (f"Basic {base64.b64encode(b'ann:secret').decode()}", "vision")
+
+    door.requests.clear()
+    door.workspaces.clear()
+    folder.json("run", folder.program("login", [1]), "--mlflow", door.url, **variables)
+    assert {(login, space) for (_, login, _), space in zip(door.requests, door.workspaces, strict=True)} == {expected}
+
+
+def test_names_stay_apart_and_a_curve_is_that_of_the_trial(folder, mlflow):
+    lines = [
+        {"step": 1, "loss": 3, "a@1": 1, "a_at_1": 2, "gap": 1},
+        {"step": 2, "loss": 9, "gap": math.nan},
+        {"step": 2, "loss": 2},
+    ]
+    text = "".join(f"{json.dumps(line)}\n" for line in lines)
+    (folder.path / "code/train.py").write_text(f"import os\nopen(os.environ['BONFIRE_METRICS'], 'a').write({text!r})")
+    sweep = folder.json("run", folder.program("names", [1]), "--mlflow", mlflow.url)["sweep"]
+
+    curves = {}
+    for key, step, _, value in mlflow.values(mlflow.runs(sweep)[f"{sweep}/0"]):
+        curves.setdefault(key, []).append((step, value))
+    own = [point for point in folder.json("trial", "metrics", f"{sweep}/0") if point["key"] == "loss"]
+    assert curves["loss"] == [(point["step"], repr(float(point["value"]))) for point in own]
+    assert curves["gap"] == [(1, "1.0"), (2, "nan")]
+    assert sorted(curve for key, curve in curves.items() if key.startswith("a_at_1")) == [[(1, "1.0")], [(1, "2.0")]]
+
+
+NESTED = """
+import mlflow
+with mlflow.start_run():
+    for fold in 1, 2:
+        with mlflow.start_run(run_name=f"fold {fold}", nested=True):
+            mlflow.log_metric("fold_loss", fold / 10)
+    mlflow.log_metric("loss", 0.15)
+"""
+
+
+def test_a_script_in_place_is_ranked_and_its_nested_runs_are_sent_below_its_trial(folder, mlflow):
+    (folder.path / "code/train.py").write_text(NESTED)
+    spec = folder.program("nested", [1], workdir="here")
+    document = folder.json("run", spec, "--mlflow", mlflow.url, MLFLOW_TRACKING_URI=mlflow.url)
+    assert document["best"]["value"] == 0.15
+
+    trial = mlflow.runs(document["sweep"])[document["best"]["trial"]].info
+    children = mlflow.client.search_runs([trial.experiment_id], f"tags.mlflow.parentRunId = '{trial.run_id}'")
+    found = {run.info.run_name: (run.info.status, run.data.metrics) for run in children}
+    assert found == {f"fold {fold}": ("FINISHED", {"fold_loss": fold / 10}) for fold in (1, 2)}
 
 
 def test_a_local_run_says_how_to_send_the_rest(folder, mlflow, door):

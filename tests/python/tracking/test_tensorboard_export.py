@@ -157,6 +157,14 @@ def test_later_exports_add_to_whole_old_and_cut_files(project):
                 assert last == {key: curve[-1][1] for key, curve in curves(project, trial["trial"]).items()}
 
 
+def test_a_parameter_has_one_type_in_all_trials(project):
+    search = {"sampler": {"kind": "grid"}, "parameters": {"optimizer.clip_norm": {"values": ["none", 1.5]}}}
+    export(project, "sweep", "export", project.json("run", project.model(search=search))["sweep"])
+    with tensorboards(project.path / "logs") as boards:
+        wait_until(lambda: len(boards[1].sessions()) == 2, 60)
+        assert {row["hparams"]["optimizer.clip_norm"] for row in boards[1].sessions().values()} == {"none", "1.5"}
+
+
 def test_repeated_steps_replace_the_old_ones(project):
     project.write("train.py", RESTARTING)
     command = [sys.executable, "train.py", str(project.path)]

@@ -1,4 +1,5 @@
-//! Writes charts as SVG and PNG.
+//! Writes charts as SVG and PNG. `plotters` needs a font file for the texts of a PNG, which a
+//! server or a container may lack.
 
 use std::fmt::Write as _;
 

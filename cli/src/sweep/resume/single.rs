@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use bonfire_client::sweep::history::{Comparison, History};
+use bonfire_client::sweep::pipeline::with_ancestors;
 use bonfire_client::sweep::pipeline::{self, find_predecessors};
 use bonfire_client::sweep::plan::Decision;
 use bonfire_client::sweep::spec_file::SpecFile;
@@ -20,7 +21,6 @@ use crate::connect::Link;
 use crate::output::note;
 use crate::sweep::foreground::Foreground;
 use crate::sweep::pipeline::resume::Resumption;
-use crate::sweep::pipeline::with_ancestors;
 use crate::sweep::{spec, validate};
 
 const REPORTS: [&str; 4] = [".log", ".out", ".err", ".md"];

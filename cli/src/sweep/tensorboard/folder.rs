@@ -10,7 +10,7 @@
 //! | `bonfire.000001`, `bonfire.000002` | further values, if the file before ends within a record |
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Write};
+use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use bonfire_store::Lock;
@@ -41,7 +41,7 @@ pub(super) fn update(folder: &Path, wanted: &Run) -> io::Result<Update> {
     let mut written = Run::default();
     let mut is_last_whole = true;
     for name in &names {
-        let file = BufReader::new(File::open(folder.join(name))?);
+        let file = File::open(folder.join(name))?;
         is_last_whole = read_records(file, |event| written.read(event))?;
     }
 

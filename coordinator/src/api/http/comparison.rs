@@ -137,7 +137,7 @@ fn read_series(
         if chunk.is_empty() {
             return Ok(series);
         }
-        for point in chunk {
+        for point in chunk.into_iter().filter(|point| point.value.is_finite()) {
             let kept = series.entry(point.key.clone()).or_default();
             kept.pop_if(|last| last.key != objective && place(last) == place(&point));
             kept.push(point);

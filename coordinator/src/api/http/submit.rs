@@ -233,6 +233,7 @@ async fn read_text(mut body: Body) -> Result<Vec<u8>, SubmitError> {
         }
     }
 
+    let text = bonfire_domain::text::to_utf8(text);
     if text.contains(&0) {
         return Err(invalid(
             "the body is not text; if it is a tar archive, name the spec in it, as in /v1/sweeps?spec=sweep.yaml",

@@ -1,9 +1,8 @@
 //! The bodies of requests and responses in MLflow's REST API, with only the fields that are used.
 
+use bonfire_mlflow::Failure;
 use bonfire_records::{Metric, Pair};
 use serde::{Deserialize, Serialize};
-
-use super::failure::Failure;
 
 /// A run as the server has it.
 #[derive(Debug, Deserialize)]
@@ -87,17 +86,37 @@ pub(super) struct ExperimentResponse {
     pub(super) experiment: Experiment,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct ErrorResponse {
-    pub(super) error_code: String,
-    pub(super) message: String,
-}
-
 /// The content of one `log-batch`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Batch {
     pub(super) metrics: Vec<Metric>,
     pub(super) params: Vec<Pair>,
     pub(super) tags: Vec<Pair>,
+}
+
+impl Batch {
+    /// The names of all entries: of the metrics, the parameters, and then the tags.
+    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
+        let pairs = self.params.iter().chain(&self.tags);
+        self.metrics
+            .iter()
+            .map(|metric| &metric.key)
+            .chain(pairs.map(|pair| &pair.key))
+    }
+
+    /// Removes and returns the second half of the entries, in the order of [`Batch::names`].
+    pub(super) fn split_off_half(&mut self) -> Batch {
+        fn split<T>(entries: &mut Vec<T>, kept: &mut usize) -> Vec<T> {
+            let rest = entries.split_off(entries.len().min(*kept));
+            *kept -= entries.len();
+            rest
+        }
+
+        let mut kept = self.names().count() / 2;
+        Batch {
+            metrics: split(&mut self.metrics, &mut kept),
+            params: split(&mut self.params, &mut kept),
+            tags: split(&mut self.tags, &mut kept),
+        }
+    }
 }

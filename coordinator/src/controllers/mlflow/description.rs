@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use bonfire_domain::cluster::{Cluster, Standing, Sweep, SweepState, Trial};
 use bonfire_domain::view::{self, BestDocument, value_name};
 use bonfire_domain::{Digest, WallMs};
-use bonfire_records::{Metric, OWNER_TAG, Pair, RunData};
+use bonfire_mlflow::names;
+use bonfire_records::{Metric, OWNER_TAG, Pair, Run, RunData};
 
-use super::names;
 use crate::config::CoordinatorConfig;
 use crate::tracking::trial_runs::{EXCLUDED_TAG, PAUSES_TAG, trial_run};
 
@@ -24,6 +24,7 @@ pub(super) const STATE_TAG: &str = "bonfire.state";
 pub(super) const VALUE_TAG: &str = "bonfire.value";
 /// The tag with the further results of a winner.
 pub(super) const RESULTS_TAG: &str = "bonfire.results";
+pub(super) const PARENT_TAG: &str = "mlflow.parentRunId";
 pub(super) const NOTE_TAG: &str = "mlflow.note.content";
 
 /// A run. All names and texts are in the form that the server accepts.
@@ -283,6 +284,30 @@ impl RunDescription {
             run.set_result(sweep, best.map(|(value, _)| value), run.ended);
             run.set_further_results(view::best(sweep).as_ref());
         }
+        run
+    }
+
+    /// A run that a trial's program has nested in its own run.
+    ///
+    /// - `parent`: the id of the run above it on the server.
+    pub(super) fn of_nested(key: String, logged: &Run, parent: &str) -> RunDescription {
+        let info = &logged.info;
+        let mut run = RunDescription {
+            key,
+            name: names::text(&info.run_name),
+            started: info.start_time.unwrap_or_default(),
+            status: info.status.clone(),
+            ended: info.end_time,
+            ..RunDescription::default()
+        };
+
+        for parameter in &logged.data.params {
+            run.add_parameter(&parameter.key, &parameter.value);
+        }
+        for tag in &logged.data.tags {
+            run.add_user_tag(&tag.key, &tag.value);
+        }
+        run.tag(PARENT_TAG, parent);
         run
     }
 

@@ -3,19 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use bonfire_mlflow::names;
+use bonfire_mlflow::names::MetricNames;
 use bonfire_records::Pair;
 
 use super::bodies::{Batch, RemoteRun};
 use super::description::{RESULTS_TAG, RunDescription, VALUE_TAG};
-use super::names;
-use super::values::{CURSOR_TAG, Cursor};
+use super::values::{CURSOR_TAG, Cursor, ReadValues};
 
 /// MLflow accepts 100 parameters and 100 tags in a batch, and 1 MB in all.
 const TEXTS_PER_BATCH: usize = 90;
 const TEXT_BYTES_PER_BATCH: usize = 100_000;
 /// The tag with the names that the server has refused, separated by commas.
 pub(super) const REFUSED_TAG: &str = "bonfire.refused";
-/// The tag with the fleet's restore mark at the time when the cursor began at zero.
+/// The tag that says which values the cursor counts: the fleet's restore mark when the cursor began
+/// at zero, and for a nested run the number of its values.
 pub(super) const RESTORE_TAG: &str = "bonfire.restore";
 /// MLflow cannot change a parameter. A later value is a tag with this prefix.
 const CHANGED_PREFIX: &str = "bonfire.changed.";
@@ -51,13 +53,15 @@ pub(super) struct KnownRun {
     pub(super) sent: Cursor,
     /// For the run's trial and its ancestors, by number: the segments that need not be read again.
     pub(super) passed: BTreeMap<u32, PassedSegments>,
+    /// Follows from the stored values, which are read from their start for each new `KnownRun`.
+    pub(super) names: MetricNames,
 }
 
 /// The first segments of a trial, all of whose values are sent.
 #[derive(Clone, Default)]
 pub(super) struct PassedSegments {
     pub(super) count: usize,
-    pub(super) values: Cursor,
+    pub(super) values: ReadValues,
 }
 
 impl From<RemoteRun> for KnownRun {
@@ -76,6 +80,7 @@ impl From<RemoteRun> for KnownRun {
             tags: hashes(&run.data.tags).collect(),
             sent: Cursor::parse(tag(CURSOR_TAG)),
             passed: BTreeMap::new(),
+            names: MetricNames::default(),
             id: run.info.run_id,
             status: run.info.status,
         }

@@ -1,21 +1,19 @@
 //! Brings one run on the server up to date.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bonfire_domain::TrialId;
-use bonfire_records::Pair;
+use bonfire_mlflow::{Failure, FailureKind, names};
+use bonfire_records::{Metric, Pair};
 use bonfire_store::TrialReports;
 use tokio::task::spawn_blocking;
 
 use super::bodies::Batch;
 use super::description::RunDescription;
-use super::failure::{Failure, FailureKind};
 use super::known_run::{KnownRun, PassedSegments, REFUSED_TAG, RESTORE_TAG, hashes, pair};
-use super::names;
 use super::server::Server;
-use super::values::{CURSOR_TAG, Cursor, Selection, UnsentValue};
+use super::values::{CURSOR_TAG, Cursor, Selection, UnsentValue, unsent_of_list};
 use crate::observe::metrics::Metrics;
 use crate::tracking::tracker::Series;
 
@@ -30,11 +28,21 @@ pub(super) struct StoredValues {
     pub(super) last_step: Option<u64>,
 }
 
+/// The curves of a run.
+pub(super) enum Values {
+    OfTrial(Vec<StoredValues>),
+    /// What a program has logged to a nested run.
+    Logged(Vec<Metric>),
+}
+
 /// Sends to one run. After an error, `known` may be outdated, and must be read again.
 pub(super) struct RunSender<'a> {
     pub(super) server: &'a Server,
     pub(super) metrics: &'a Metrics,
     pub(super) known: &'a mut KnownRun,
+    /// After this time, no more values are sent, unless none has been sent yet.
+    pub(super) deadline: Instant,
+    pub(super) has_sent: bool,
 }
 
 impl RunSender<'_> {
@@ -61,8 +69,20 @@ impl RunSender<'_> {
 
     /// Sends the parameters and tags that the server lacks.
     pub(super) async fn send_texts(&mut self, wanted: &RunDescription) -> Result<(), Failure> {
-        for batch in self.known.unsent_texts(wanted) {
-            self.log(batch, None).await?;
+        let mut batches = self.known.unsent_texts(wanted);
+        batches.reverse();
+        while let Some(mut batch) = batches.pop() {
+            match self.log_whole(&batch).await {
+                Err(failure) if failure.kind != FailureKind::Invalid => return Err(failure),
+                Err(_) if batch.names().count() > 1 => {
+                    batches.extend([batch.split_off_half(), batch])
+                }
+                Err(failure) => {
+                    self.note_refusal(batch.names().cloned().collect(), &failure)
+                        .await?
+                }
+                Ok(()) => {}
+            }
         }
         Ok(())
     }
@@ -81,14 +101,19 @@ impl RunSender<'_> {
         Ok(())
     }
 
-    /// Sends at least one batch of the values that the server lacks, and more until `deadline`.
-    /// Returns whether all values are sent. Only one journal or segment is in memory at a time.
-    pub(super) async fn send_values(
-        &mut self,
-        stored: Vec<StoredValues>,
-        deadline: Instant,
-    ) -> Result<bool, Failure> {
-        let mut has_sent = false;
+    /// Sends the values that the server lacks. Returns whether the time was enough.
+    pub(super) async fn send_values(&mut self, values: Values) -> Result<bool, Failure> {
+        match values {
+            Values::OfTrial(stored) => self.send_stored(stored).await,
+            Values::Logged(metrics) => {
+                let unsent = unsent_of_list(metrics, &self.known.sent);
+                self.log_values(&unsent).await
+            }
+        }
+    }
+
+    /// Only one journal or segment is in memory at a time.
+    async fn send_stored(&mut self, stored: Vec<StoredValues>) -> Result<bool, Failure> {
         for StoredValues {
             trial,
             series,
@@ -109,20 +134,17 @@ impl RunSender<'_> {
                 let selection = Arc::clone(&selection);
                 let source = Arc::clone(&series);
                 let sent = self.known.sent.clone();
+                let mut names = self.known.names.clone();
                 let reading = spawn_blocking(move || {
                     let reports = read_part(&source, trial, part)?;
-                    let values = selection.unsent(&reports, &mut read, &sent);
-                    Ok((values, read))
+                    let values = selection.unsent(&reports, &mut read, &sent, &mut names);
+                    Ok((values, read, names))
                 });
                 let values;
-                (values, read) = reading.await.map_err(Failure::other)??;
+                (values, read, self.known.names) = reading.await.map_err(Failure::other)??;
 
-                for values in values.chunks(VALUES_PER_BATCH) {
-                    if has_sent && Instant::now() > deadline {
-                        return Ok(false);
-                    }
-                    self.log_values(values).await?;
-                    has_sent = true;
+                if !self.log_values(&values).await? {
+                    return Ok(false);
                 }
 
                 if part < series.segments.len() {
@@ -138,52 +160,54 @@ impl RunSender<'_> {
     }
 
     /// The cursor travels with the values, so the run itself shows whether a batch has arrived.
-    async fn log_values(&mut self, values: &[UnsentValue]) -> Result<(), Failure> {
-        let mut cursor = self.known.sent.clone();
-        cursor.advance_past(values);
-        let batch = Batch {
-            metrics: values.iter().map(|value| value.metric.clone()).collect(),
-            ..Batch::default()
-        };
+    ///
+    /// A refused batch is halved, since servers do not say in one way whether it is too large or
+    /// has an invalid name. Only a name whose single value is refused counts as invalid.
+    async fn log_values(&mut self, mut values: &[UnsentValue]) -> Result<bool, Failure> {
+        let mut size = VALUES_PER_BATCH;
+        while !values.is_empty() {
+            if self.has_sent && Instant::now() > self.deadline {
+                return Ok(false);
+            }
 
-        self.log(batch, Some(&cursor)).await?;
-        self.known.sent = cursor;
-        Ok(())
-    }
+            let (next, rest) = values.split_at(size.min(values.len()));
+            let mut cursor = self.known.sent.clone();
+            cursor.advance_past(next);
+            let metrics = next.iter().map(|value| value.metric.clone());
+            let batch = Batch {
+                metrics: metrics
+                    .filter(|metric| !self.known.refused_names.contains(&metric.key))
+                    .collect(),
+                tags: vec![pair(CURSOR_TAG, &cursor.text())],
+                ..Batch::default()
+            };
 
-    /// Sends a batch, without the names that the server refuses.
-    async fn log(&mut self, mut batch: Batch, cursor: Option<&Cursor>) -> Result<(), Failure> {
-        let refused = &self.known.refused_names;
-        batch
-            .metrics
-            .retain(|metric| !refused.contains(&metric.key));
-        let cursor_tag = cursor.map(|cursor| pair(CURSOR_TAG, &cursor.text()));
-        batch.tags.extend(cursor_tag.clone());
-
-        match self.log_whole(&batch).await {
-            Err(failure) if failure.kind == FailureKind::Invalid => {}
-            result => return result,
-        }
-
-        // This request fails if the server refuses the whole run, which is no fault of any name.
-        self.log_tag(pair(CURSOR_TAG, &self.known.sent.text()))
-            .await?;
-        for (name, entries) in split_by_name(batch) {
-            match self.log_whole(&entries).await {
-                Err(failure) if failure.kind == FailureKind::Invalid => {
-                    self.note_refusal(name, &failure).await?
+            match (self.log_whole(&batch).await, &batch.metrics[..]) {
+                (Ok(()), _) => {
+                    self.known.sent = cursor;
+                    self.has_sent = true;
+                    values = rest;
                 }
-                result => result?,
+                (Err(failure), metrics)
+                    if failure.kind != FailureKind::Invalid || metrics.is_empty() =>
+                {
+                    return Err(failure);
+                }
+                (Err(failure), [only]) => {
+                    self.note_refusal(only.key.clone(), &failure).await?;
+                    size = VALUES_PER_BATCH;
+                }
+                (Err(_), _) => size = next.len() / 2,
             }
         }
-
-        match cursor_tag {
-            Some(tag) => self.log_tag(tag).await,
-            None => Ok(()),
-        }
+        Ok(true)
     }
 
     async fn note_refusal(&mut self, name: String, failure: &Failure) -> Result<(), Failure> {
+        // This request fails if the server refuses the whole run, which is no fault of any name.
+        self.log_tag(pair(CURSOR_TAG, &self.known.sent.text()))
+            .await?;
+
         tracing::warn!(
             run = self.known.id,
             name,
@@ -229,29 +253,4 @@ fn read_part(series: &Series, trial: TrialId, part: usize) -> Result<Arc<TrialRe
     };
     let reports = segment.trial(trial).map_err(Failure::other)?;
     Ok(Arc::new(reports.unwrap_or_default()))
-}
-
-/// A batch for each name in a batch, without the cursor.
-fn split_by_name(batch: Batch) -> BTreeMap<String, Batch> {
-    let mut batches: BTreeMap<String, Batch> = BTreeMap::new();
-    for metric in batch.metrics {
-        batches
-            .entry(metric.key.clone())
-            .or_default()
-            .metrics
-            .push(metric);
-    }
-    for parameter in batch.params {
-        batches
-            .entry(parameter.key.clone())
-            .or_default()
-            .params
-            .push(parameter);
-    }
-    for tag in batch.tags {
-        batches.entry(tag.key.clone()).or_default().tags.push(tag);
-    }
-
-    batches.remove(CURSOR_TAG);
-    batches
 }

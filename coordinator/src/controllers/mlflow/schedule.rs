@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::SweepId;
 use bonfire_domain::cluster::{Revision, Sweep};
+use bonfire_mlflow::Failure;
 use bonfire_proto::backoff::BackoffSchedule;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::failure::Failure;
 use super::server::Server;
 use super::turn::{SweepProgress, TurnEnd, take_turn};
 use super::{Mlflow, lock};

@@ -1,5 +1,6 @@
 //! A turn of a sweep: sends what has changed, for a few seconds at most.
 
+mod nested;
 mod progress;
 mod replacement;
 mod runs;
@@ -11,13 +12,14 @@ use std::time::{Duration, Instant};
 use bonfire_domain::SweepId;
 use bonfire_domain::cluster::Sweep;
 use bonfire_domain::model::mlflow::MlflowRecord;
+use bonfire_mlflow::{Failure, FailureKind};
 use bonfire_records::Pair;
 use tokio::task::JoinSet;
 
 use super::Mlflow;
 use super::bodies::Batch;
 use super::description::{PARENT_KEY, RunDescription, STATE_TAG, sweep_tag, trial_key};
-use super::failure::{Failure, FailureKind};
+use super::run::Values;
 use super::server::Server;
 use progress::UnsentTrial;
 use runs::{Target, find_runs};
@@ -160,7 +162,9 @@ impl Turn<'_> {
             wanted.ended = None;
         }
         let parent = self.progress.runs.entry(PARENT_KEY.to_owned()).or_default();
-        let parent_result = target.send(&wanted, Vec::new(), parent).await;
+        let parent_result = target
+            .send(&wanted, Values::OfTrial(Vec::new()), parent)
+            .await;
 
         let refused = self.progress.refusals();
         self.mlflow.update_status(id, |status| {
@@ -238,20 +242,23 @@ impl Turn<'_> {
                     continue;
                 };
                 let key = trial_key(&trial);
-                let mut run = self.progress.runs.remove(&key).unwrap_or_default();
+                // The keys of nested runs go on with a slash, which comes just before a zero.
+                let family = key.clone()..format!("{key}0");
+                let mut runs: BTreeMap<_, _> =
+                    self.progress.runs.extract_if(family, |_, _| true).collect();
                 let target = target.clone();
                 let id = sweep.id_of(next.number);
                 let fingerprint = next.fingerprint;
                 sending.spawn(async move {
-                    let result = target.send_trial(id, fingerprint.place, &mut run).await;
-                    (id.number, fingerprint, key, run, result)
+                    let result = target.send_trial(id, fingerprint.place, &mut runs).await;
+                    (id.number, fingerprint, runs, result)
                 });
             }
 
             let Some(finished) = sending.join_next().await else {
                 return general_failure.map_or(Ok(left), Err);
             };
-            let (number, fingerprint, key, run, result) = finished.map_err(|panic| {
+            let (number, fingerprint, runs, result) = finished.map_err(|panic| {
                 self.search_before_creating();
                 Failure::other(panic)
             })?;
@@ -270,7 +277,7 @@ impl Turn<'_> {
                     left.backlog -= 1;
                     left.failed += 1;
                     self.progress.note_failure(number, &failure);
-                    if run.id.is_none() {
+                    if runs.values().any(|run| run.id.is_none()) {
                         self.search_before_creating();
                     }
 
@@ -282,7 +289,7 @@ impl Turn<'_> {
                     }
                 }
             }
-            self.progress.runs.insert(key, run);
+            self.progress.runs.extend(runs);
         }
     }
 

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use bonfire_domain::model::metric::{Point, ValidPoints, is_system};
 use bonfire_domain::{Attempt, TrialId};
+use bonfire_mlflow::names::MetricNames;
 use bonfire_records::Metric;
 use bonfire_store::TrialReports;
 
 use super::description::milliseconds;
-use super::names;
 use crate::tracking::tracker::Series;
 
 /// The tag that has the [`Cursor`] of a run.
@@ -67,6 +67,30 @@ impl Cursor {
     }
 }
 
+/// What the earlier journals and segments of a trial had.
+#[derive(Clone, Default)]
+pub(super) struct ReadValues {
+    counts: Cursor,
+    /// The sorted steps of each metric, by attempt.
+    steps: BTreeMap<String, BTreeMap<Attempt, Vec<u64>>>,
+}
+
+/// The values of a list that lie beyond `sent`.
+pub(super) fn unsent_of_list(metrics: Vec<Metric>, sent: &Cursor) -> Vec<UnsentValue> {
+    let source = Source {
+        trial: 0,
+        attempt: Attempt(0),
+    };
+    let values = (1..).zip(metrics).map(|(count, metric)| UnsentValue {
+        source,
+        count,
+        metric,
+    });
+    values
+        .filter(|value| value.count > sent.count(source))
+        .collect()
+}
+
 pub(super) struct UnsentValue {
     source: Source,
     /// The number of the source's values up to and including this value.
@@ -104,14 +128,28 @@ impl Selection {
             && self.valid.includes(attempt, point.step)
     }
 
-    /// The values in one journal or segment that lie beyond `sent`.
-    ///
-    /// - `read`: the number of values in the earlier journals and segments. It is advanced.
+    /// Whether a point is the first of its metric and step that counts. Curves show no other.
+    fn is_first(&self, attempt: Attempt, point: &Point, read: &mut ReadValues) -> bool {
+        let attempts = read.steps.entry(point.key.clone()).or_default();
+        let is_in_earlier_attempt = attempts.range(..attempt).any(|(earlier, steps)| {
+            steps.binary_search(&point.step).is_ok() && self.includes(*earlier, point)
+        });
+
+        let steps = attempts.entry(attempt).or_default();
+        let Err(place) = steps.binary_search(&point.step) else {
+            return false;
+        };
+        steps.insert(place, point.step);
+        !is_in_earlier_attempt
+    }
+
+    /// The values in one journal or segment that lie beyond `sent`. `read` is advanced.
     pub(super) fn unsent(
         &self,
         reports: &TrialReports,
-        read: &mut Cursor,
+        read: &mut ReadValues,
         sent: &Cursor,
+        names: &mut MetricNames,
     ) -> Vec<UnsentValue> {
         let mut values = Vec::new();
         for (&attempt, reports) in reports {
@@ -120,12 +158,19 @@ impl Selection {
                 attempt,
             };
             let sent_count = sent.count(source);
-            let mut count = read.count(source);
+            let mut count = read.counts.count(source);
 
+            for line in reports
+                .points
+                .chunk_by(|a, b| (a.step, a.time) == (b.step, b.time))
+            {
+                names.add(line.iter().map(|point| point.key.as_str()));
+            }
             for point in &reports.points {
                 count += 1;
-                if count > sent_count && self.includes(attempt, point) {
-                    let metric = metric(point);
+                let is_first = self.is_first(attempt, point, read);
+                if count > sent_count && is_first && self.includes(attempt, point) {
+                    let metric = metric(point, names);
                     values.push(UnsentValue {
                         source,
                         count,
@@ -133,15 +178,15 @@ impl Selection {
                     });
                 }
             }
-            read.0.insert(source, count);
+            read.counts.0.insert(source, count);
         }
         values
     }
 }
 
-fn metric(point: &Point) -> Metric {
+fn metric(point: &Point, names: &mut MetricNames) -> Metric {
     Metric {
-        key: names::metric_name(&point.key),
+        key: names.of(&point.key).to_owned(),
         value: point.value,
         time: milliseconds(point.time),
         step: i64::try_from(point.step).unwrap_or(i64::MAX),
@@ -174,10 +219,10 @@ mod tests {
     /// Returns the unsent steps, and the cursor after them.
     fn send(selection: &Selection, parts: &[TrialReports], cursor: &str) -> (Vec<i64>, String) {
         let mut sent = Cursor::parse(cursor);
-        let mut read = Cursor::default();
+        let mut read = ReadValues::default();
         let mut steps = Vec::new();
         for part in parts {
-            let values = selection.unsent(part, &mut read, &sent);
+            let values = selection.unsent(part, &mut read, &sent, &mut MetricNames::default());
             steps.extend(values.iter().map(|value| value.metric.step));
             sent.advance_past(&values);
         }
@@ -214,6 +259,14 @@ mod tests {
             ),
             expected
         );
+    }
+
+    #[test]
+    fn a_step_gets_one_value() {
+        let selection = selection(&[(1, 0), (2, 2)], None);
+        let parts = [part(1, &[1, 1, 2, 3]), part(1, &[1]), part(2, &[2, 3, 3])];
+        assert_eq!(send(&selection, &parts, "").0, [1, 2, 3]);
+        assert_eq!(send(&selection, &parts, "7.1=1").0, [2, 3]);
     }
 
     #[test]

@@ -96,14 +96,26 @@ pub fn path(folder: &Path, digest: &Digest) -> PathBuf {
 /// # Errors
 /// A file cannot be read or written.
 pub fn write_rows(dataset: &DatasetManifest, folder: &Path, to: TableWriter) -> Result<(), Error> {
-    write_edited_rows(dataset, folder, to, |_| ())
+    write(dataset, folder, to, |_| ())
 }
 
-/// Like [`write_rows`], and lets `edit` change each block first.
+/// Like [`write_rows`], for other programs: dates are written as dates. `edit` may change each
+/// block first.
 ///
 /// # Errors
 /// As [`write_rows`].
-pub fn write_edited_rows(
+pub fn export_rows(
+    dataset: &DatasetManifest,
+    folder: &Path,
+    mut to: TableWriter,
+    edit: impl FnMut(&mut Table),
+) -> Result<(), Error> {
+    let blob = |digest: &Digest| path(folder, digest);
+    to.set_date_columns(bonfire_data::date_columns(dataset, &blob)?);
+    write(dataset, folder, to, edit)
+}
+
+fn write(
     dataset: &DatasetManifest,
     folder: &Path,
     mut to: TableWriter,

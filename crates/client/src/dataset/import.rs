@@ -379,6 +379,7 @@ pub fn without_rows(dataset: &DatasetManifest) -> DatasetManifest {
         nulls: 0,
         first_null: None,
         first_infinite: None,
+        dates: column.dates,
         min: None,
         max: None,
         mean: None,

@@ -26,7 +26,7 @@ fn open(path: &Path) -> Result<SpecSource, String> {
     let read = File::open(path)
         .and_then(|file| file.take(TEXT_BYTES_MAX as u64 + 1).read_to_end(&mut text));
     read.map_err(|e| format!("cannot read {}: {e}", path.display()))?;
-    Ok(source(path, text))
+    Ok(source(path, bonfire_domain::text::to_utf8(text)))
 }
 
 /// Makes all paths relative to [`Written::folder`].

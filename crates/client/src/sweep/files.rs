@@ -14,22 +14,14 @@ use bonfire_domain::admission::leftover_checkpoints::LeftoverFilter;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::Program;
 use bonfire_store::credentials::{Filter, is_credentials, is_data_directory};
+use bonfire_store::program_archive::{BYTES_MAX, ENVIRONMENT_MARKS, EXCLUDED, FILES_MAX};
 
 pub use self::ignore_rules::entries_of;
 use crate::text;
 
-/// Maximum total size of the files.
-const BYTES_MAX: u64 = 512 << 20;
-const FILES_MAX: usize = 100_000;
 /// Number of large folders that the error names if there is too much to upload.
 const FOLDERS_MAX: usize = 3;
-/// Names of files and folders that are never included.
-const EXCLUDED: [&str; 2] = [".git", "__pycache__"];
 pub const IGNORE_FILE: &str = ".bonfireignore";
-/// All files get this time (the year 2000), so that equal files give equal archives. Zip files
-/// cannot store times before 1980.
-const MODIFIED: u64 = 946_684_800;
-const COMPRESSION: i32 = 3;
 
 /// The files of a program.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -447,7 +439,9 @@ pub fn is_excluded(path: &Path) -> bool {
 
 /// Whether a folder is a virtual environment of Python or conda.
 pub fn is_environment(folder: &Path) -> bool {
-    folder.join("pyvenv.cfg").exists() || folder.join("conda-meta").is_dir()
+    ENVIRONMENT_MARKS
+        .iter()
+        .any(|mark| folder.join(mark).exists())
 }
 
 /// Whether the error comes from a link to a missing file. Some editors create such links next to

@@ -6,9 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bonfire_domain::Digest;
 use bonfire_domain::model::secrets::secrets_in;
 use bonfire_domain::spec::Here;
+use bonfire_domain::view::FleetDocument;
+use bonfire_proto::client::Fleet;
+use bonfire_web::Url;
 
 use super::spec_file::SpecFile;
-use crate::documents;
+use crate::{Error, documents};
+
+const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
 
 pub(super) fn shell_variables() -> BTreeMap<String, String> {
     std::env::vars_os()
@@ -17,15 +22,12 @@ pub(super) fn shell_variables() -> BTreeMap<String, String> {
 }
 
 /// Leaves out bonfire's own variables, and any others that have the token.
-pub(super) fn take_shell(here: &mut Here, token: &str) {
+pub(super) async fn take_shell(here: &mut Here, fleet: &Fleet) -> Result<(), Error> {
+    let token = fleet.token().expose();
     here.shell = shell_variables();
-    // MLflow's client is set up for this fleet. A trial gets an address of its own for that.
-    if here
-        .shell
-        .get("MLFLOW_TRACKING_TOKEN")
-        .is_some_and(|value| value.contains(token))
-    {
-        here.shell.remove("MLFLOW_TRACKING_URI");
+    // The trial gets an address of its own, through which the fleet sees its metrics.
+    if logs_through(fleet, &here.shell).await? {
+        here.shell.remove(MLFLOW_URI);
     }
     here.shell
         .retain(|name, value| !name.starts_with("BONFIRE_") && !value.contains(token));
@@ -33,17 +35,35 @@ pub(super) fn take_shell(here: &mut Here, token: &str) {
     here.umask = status
         .lines()
         .find_map(|line| u32::from_str_radix(line.strip_prefix("Umask:")?.trim(), 8).ok());
+    Ok(())
+}
+
+/// Whether MLflow's client is set up for this fleet, or for the server to which the fleet sends.
+async fn logs_through(fleet: &Fleet, shell: &BTreeMap<String, String>) -> Result<bool, Error> {
+    let Some(uri) = shell.get(MLFLOW_URI) else {
+        return Ok(false);
+    };
+    let token = shell.get("MLFLOW_TRACKING_TOKEN");
+    if token.is_some_and(|token| token.contains(fleet.token().expose())) {
+        return Ok(true);
+    }
+
+    let document: FleetDocument = documents::get(fleet, documents::FLEET).await?;
+    let origin = |address: &str| Url::parse(address).ok().map(|url| url.origin());
+    Ok(document
+        .mlflow
+        .is_some_and(|server| origin(&server) == origin(uri)))
 }
 
 /// The variables that a program in place would get now, as a query for earlier sweeps has them.
-pub(super) fn shell_digests(token: &str) -> BTreeMap<String, Digest> {
+pub(super) async fn shell_digests(fleet: &Fleet) -> Result<BTreeMap<String, Digest>, Error> {
     let mut here = Here::default();
-    take_shell(&mut here, token);
+    take_shell(&mut here, fleet).await?;
     let variables = here.shell.into_iter();
-    variables
+    Ok(variables
         .filter(|(name, value)| secrets_in(name, value).is_empty())
         .map(|(name, value)| (name, Digest::of(value.as_bytes())))
-        .collect()
+        .collect())
 }
 
 /// Adds what lets a worker check that it has the same folder, and this shell's limit of open files.

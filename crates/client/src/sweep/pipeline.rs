@@ -1,7 +1,7 @@
 //! Reads a file with several specs, finds the predecessors that a spec names, and submits steps
 //! together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -11,7 +11,7 @@ use bonfire_domain::model::step_settings;
 use bonfire_domain::spec::{
     Problem, STEPS_MAX, Spec, TEXT_BYTES_MAX, Written, nearest, order_steps, split_documents,
 };
-use bonfire_domain::view::{StepRuns, StepRunsQuery, SweepRow, time_of};
+use bonfire_domain::view::{StepDocument, StepRuns, StepRunsQuery, SweepRow, time_of};
 use bonfire_proto::bodies::{ResumeBody, StepBody};
 use bonfire_proto::client::Fleet;
 use bonfire_store::checkout::small_digest;
@@ -300,7 +300,31 @@ pub async fn runs(
         shell: BTreeMap::new(),
     };
     if files.iter().any(|file| file.spec.runs_in_place()) {
-        query.shell = super::here::shell_digests(client.fleet.token().expose());
+        query.shell = super::here::shell_digests(&client.fleet).await?;
     }
     client.api().post("/v1/steps/runs", &query).await
+}
+
+/// These sweeps, and all sweeps that come before them.
+pub fn with_ancestors<'a>(
+    rows: &'a [SweepRow],
+    names: impl Iterator<Item = &'a str>,
+) -> BTreeSet<&'a str> {
+    let mut steps: BTreeMap<&str, &StepDocument> = rows
+        .iter()
+        .filter_map(|row| Some((row.sweep.as_str(), row.step.as_ref()?)))
+        .collect();
+    let mut open: Vec<&str> = names.collect();
+    let mut found = BTreeSet::new();
+    while let Some(name) = open.pop() {
+        found.insert(name);
+        open.extend(
+            steps
+                .remove(name)
+                .into_iter()
+                .flat_map(|step| &step.predecessors)
+                .map(|one| one.sweep.as_str()),
+        );
+    }
+    found
 }

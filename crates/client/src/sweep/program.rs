@@ -306,7 +306,7 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
     }
 
     if let Some(here) = &mut program.here {
-        super::here::take_shell(here, client.fleet.token().expose());
+        super::here::take_shell(here, &client.fleet).await?;
         super::here::take_files_and_limit(here, &program.command);
     }
 

@@ -110,8 +110,13 @@ impl ColumnPlanner<'_> {
             is_for_model: false,
             takes_truth_values: false,
             has_byte_pixels: false,
+            dates: false,
             number_format,
             nulls: self.nulls.clone(),
+        };
+        plan.dates = match number_format {
+            NumberFormat::Date(format) => !format.is_time(),
+            NumberFormat::Number(_) => kind == ColumnKind::Numeric && profile.has_stored_dates,
         };
         let is_label = self.options.label.as_ref() == Some(&plan.name);
         if is_label && kind == ColumnKind::Categorical && *plan.nulls == NullValues::default() {
@@ -139,6 +144,7 @@ impl ColumnPlanner<'_> {
             is_for_model: false,
             takes_truth_values: false,
             has_byte_pixels: false,
+            dates: false,
             number_format: NumberFormat::Number(self.decimal),
             nulls: self.nulls.clone(),
         }
@@ -187,6 +193,7 @@ impl ColumnPlanner<'_> {
             is_for_model: false,
             takes_truth_values: false,
             has_byte_pixels: false,
+            dates: false,
             number_format: NumberFormat::Number(self.decimal),
             nulls: Arc::new(NullValues::new(Some(null_values.unwrap_or_default()))),
         }

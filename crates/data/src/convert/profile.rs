@@ -81,6 +81,8 @@ pub(super) struct ColumnProfile {
     /// The first integer that has no exact f64.
     pub first_rounded: Option<CellExample>,
     pub dates: DateTexts,
+    /// Whether the file stores the values as dates or timestamps.
+    pub has_stored_dates: bool,
     /// The first text that is not a date like those before it.
     pub first_non_date: Option<CellExample>,
     /// Number of lists and JSON objects.
@@ -292,6 +294,10 @@ impl ColumnProfile {
         }
 
         self.values += (array.len() - array.null_count()) as u64;
+        self.has_stored_dates |= matches!(
+            array.data_type(),
+            DataType::Timestamp(..) | DataType::Date32 | DataType::Date64
+        );
         if let DataType::Timestamp(_, zone) = array.data_type() {
             self.dates.add_timestamps(zone.as_deref());
         }

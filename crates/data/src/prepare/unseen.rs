@@ -163,6 +163,7 @@ impl ModelColumns {
             is_for_model: true,
             takes_truth_values: false,
             has_byte_pixels: false,
+            dates: false,
             number_format,
             nulls: Arc::new(self.nulls()),
         }

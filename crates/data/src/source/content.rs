@@ -81,6 +81,12 @@ pub(super) fn of_file(named: Format, path: &Path, reading: &Reading) -> Result<F
         (Format::Workbook, _) if text.starts_with(b"<") => {
             "this is HTML or XML and not a workbook: open it in a spreadsheet program, and save it as .xlsx or .csv".to_owned()
         }
+        (_, Some(name @ signature::LFS_POINTER)) => {
+            format!("this is {name} and not the data: fetch it with git lfs pull")
+        }
+        _ if signature::is_whole_page(text) => {
+            "this is a web page and not the data: download the file itself".to_owned()
+        }
         (Format::Text, _) | (_, None) => return Ok(of_text(named, text)),
         (_, Some(name)) => format!("this is {name}: export its rows as CSV"),
     };

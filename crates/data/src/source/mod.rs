@@ -16,7 +16,7 @@ mod lines;
 mod parquet;
 #[cfg(test)]
 mod tests;
-mod text;
+pub(crate) mod text;
 mod thinning;
 mod unread;
 mod workbook;

@@ -343,7 +343,7 @@ fn errors_in_json_lines_have_a_position() {
 #[test]
 fn text_files_have_a_row_per_line() {
     check("a.txt", "one\n\nthree", Ok("text:text 3"));
-    check("a.txt", b"ok\nM\xfcller\n", Ok("text:text 2"));
+    check("a.txt", "ok\nMüller\n", Ok("text:text 2"));
     check("a.txt", "", Err("DIR/a.txt: empty: there are no rows"));
 }
 

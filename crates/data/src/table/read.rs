@@ -25,12 +25,12 @@ const TABLE_BYTES_MAX: u64 = 4 << 30;
 ///
 /// # Errors
 /// The extension is not supported, the file cannot be read, or it is not a table.
-pub fn read_table(path: &Path) -> Result<Table, DataError> {
+pub fn read_table(path: &Path, encoding: Option<&str>) -> Result<Table, DataError> {
     let extension = extension(path);
     match extension.as_str() {
         "parquet" => read_parquet(path),
-        "csv" => read_csv(path),
-        "json" | "jsonl" | "ndjson" => read_json(path, extension == "json"),
+        "csv" => read_csv(path, encoding),
+        "json" | "jsonl" | "ndjson" => read_json(path, encoding, extension == "json"),
         _ => Err(DataError::source(
             path,
             "unknown extension; tables have .parquet, .csv, .json, .jsonl or .ndjson",
@@ -102,8 +102,8 @@ pub(crate) fn cells<T>(
     values.map(|v| v.map_or(Cell::Null, &cell)).collect()
 }
 
-fn read_csv(path: &Path) -> Result<Table, DataError> {
-    let text = read_text(path)?;
+fn read_csv(path: &Path, encoding: Option<&str>) -> Result<Table, DataError> {
+    let text = read_text(path, encoding)?;
     let mut reader = csv::Reader::from_reader(text.as_bytes());
     let failed = |e: csv::Error| DataError::source(path, e.to_string());
     let mut columns: Vec<(String, Vec<String>)> = reader
@@ -150,8 +150,8 @@ fn infer_type(cells: &[String]) -> Vec<Cell> {
 }
 
 /// - `is_document`: whether the file is one array, and not an object per line.
-fn read_json(path: &Path, is_document: bool) -> Result<Table, DataError> {
-    let text = read_text(path)?;
+fn read_json(path: &Path, encoding: Option<&str>, is_document: bool) -> Result<Table, DataError> {
+    let text = read_text(path, encoding)?;
     // The parser quotes a whole text that it has not expected.
     let failed = |e: serde_json::Error| {
         let text = e.to_string();
@@ -196,7 +196,7 @@ pub(crate) fn json_cell(value: Value) -> Cell {
     }
 }
 
-fn read_text(path: &Path) -> Result<String, DataError> {
+fn read_text(path: &Path, encoding: Option<&str>) -> Result<String, DataError> {
     let bytes = fs::metadata(path)
         .map_err(|e| DataError::read(path, e))?
         .len();
@@ -208,9 +208,5 @@ fn read_text(path: &Path) -> Result<String, DataError> {
             ),
         ));
     }
-    let text = fs::read_to_string(path).map_err(|e| DataError::read(path, e))?;
-    Ok(text
-        .strip_prefix('\u{feff}')
-        .map(str::to_owned)
-        .unwrap_or(text))
+    crate::source::text::read_text(path, encoding)
 }

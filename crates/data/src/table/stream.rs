@@ -1,6 +1,6 @@
 //! Writes tables of any length, block by block.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use bonfire_store::AtomicFile;
 use parquet::arrow::ArrowWriter;
 use serde_json::{Map, Value};
 
-use super::{Cell, TableFormat, array, extension, text};
+use super::{Cell, DatePrecision, Table, TableFormat, array, extension, text};
 use crate::error::{DataError, io_error};
 
 type BufferedFile = BufWriter<AtomicFile>;
@@ -24,6 +24,7 @@ pub struct TableWriter {
     output: FormatWriter,
     /// The types that the blocks may not show, by column.
     types: HashMap<String, DataType>,
+    dates: BTreeMap<String, DatePrecision>,
 }
 
 enum FormatWriter {
@@ -78,6 +79,7 @@ impl TableWriter {
             path: path.to_owned(),
             output,
             types: HashMap::new(),
+            dates: BTreeMap::new(),
         })
     }
 
@@ -86,6 +88,11 @@ impl TableWriter {
     pub fn set_text_columns(&mut self, names: impl IntoIterator<Item = String>) {
         let typed = names.into_iter().map(|name| (name, DataType::Utf8));
         self.types = typed.collect();
+    }
+
+    /// Has the numbers of these columns written as dates.
+    pub fn set_date_columns(&mut self, dates: BTreeMap<String, DatePrecision>) {
+        self.dates = dates;
     }
 
     /// Gives each column the type that it would have with these cells.
@@ -100,7 +107,17 @@ impl TableWriter {
     /// # Errors
     /// The file cannot be written.
     pub fn write(&mut self, block: &[(String, Vec<Cell>)]) -> Result<(), DataError> {
-        let written = self.output.write(block, &self.types);
+        let as_dates = |(name, cells): &(String, Vec<Cell>)| match self.dates.get(name) {
+            Some(precision) => (
+                name.clone(),
+                cells.iter().map(|cell| precision.text(cell)).collect(),
+            ),
+            None => (name.clone(), cells.clone()),
+        };
+        let converted: Option<Table> =
+            (!self.dates.is_empty()).then(|| block.iter().map(as_dates).collect());
+        let block = converted.as_deref().unwrap_or(block);
+        let written = self.output.write(block, &self.types, &self.dates);
         written.map_err(|e| DataError::write(&self.path, e))
     }
 
@@ -117,6 +134,7 @@ impl FormatWriter {
         &mut self,
         block: &[(String, Vec<Cell>)],
         types: &HashMap<String, DataType>,
+        dates: &BTreeMap<String, DatePrecision>,
     ) -> std::io::Result<()> {
         let rows = block.first().map_or(0, |(_, cells)| cells.len());
         match self {
@@ -147,10 +165,18 @@ impl FormatWriter {
                 Ok(())
             }
             FormatWriter::Parquet(file, writer) => {
-                let columns = block.iter();
-                let arrays: Vec<ArrayRef> = columns
-                    .map(|(name, cells)| array(cells, types.get(name)))
-                    .collect();
+                let column = |(name, cells): &(String, Vec<Cell>)| {
+                    let values = array(cells, types.get(name));
+                    match dates.get(name) {
+                        Some(precision) if values.null_count() == rows => {
+                            Ok(new_null_array(&precision.parquet_type(), rows))
+                        }
+                        Some(precision) => arrow_cast::cast(&values, &precision.parquet_type()),
+                        None => Ok(values),
+                    }
+                };
+                let arrays: Result<Vec<ArrayRef>, _> = block.iter().map(column).collect();
+                let arrays = arrays.map_err(std::io::Error::other)?;
                 if let Some(file) = file.take() {
                     let named = block.iter().zip(&arrays);
                     let fields: Vec<Field> = named
@@ -205,7 +231,7 @@ impl FormatWriter {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::table::{Table, read_table};
+    use crate::table::read_table;
 
     #[test]
     fn several_blocks_become_one_table() {
@@ -225,7 +251,7 @@ mod tests {
             assert!(!path.exists());
             writer.finish().unwrap();
             if extension != "jsonl" {
-                let found = read_table(&path).unwrap();
+                let found = read_table(&path, None).unwrap();
                 assert_eq!(
                     found[0].1,
                     [Cell::Real(0.5), Cell::Real(1.5)],
@@ -255,7 +281,7 @@ mod tests {
             writer.write(&block).unwrap();
         }
         writer.finish().unwrap();
-        let found = read_table(&path).unwrap();
+        let found = read_table(&path, None).unwrap();
         let (x, t): (Vec<Cell>, Vec<Cell>) = values.into_iter().unzip();
         assert_eq!(found, [("x".to_owned(), x), ("t".to_owned(), t)]);
     }

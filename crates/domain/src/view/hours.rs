@@ -12,6 +12,7 @@ use crate::cluster::Cluster;
 use crate::id::WallMs;
 use crate::leader::Leader;
 use crate::model::gpu_time::Day;
+use crate::spec::parse_duration;
 
 /// The output of `queue --period PERIOD -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -107,8 +108,9 @@ fn dates(text: &str, today: NaiveDate) -> Option<RangeInclusive<NaiveDate>> {
     let months = |first: NaiveDate, count| {
         Some(first..=first.checked_add_months(Months::new(count))?.pred_opt()?)
     };
-    if let Some(count) = text.strip_suffix('d') {
-        let earlier = count.parse::<u64>().ok()?.checked_sub(1)?;
+    if text.ends_with(['d', 'w']) {
+        let seconds = parse_duration(text).ok()?.as_secs();
+        let earlier = seconds.div_ceil(86_400).checked_sub(1)?;
         return Some(today.checked_sub_days(Days::new(earlier))?..=today);
     }
     match (text, text.matches('-').count()) {

@@ -8,8 +8,11 @@ pub struct MlflowDocument {
     pub server: String,
     /// The page of the sweep's run on the server, once that run exists.
     pub page: Option<String>,
-    /// Whether the sweep has ended or is paused, and nothing is left to send.
+    /// Whether the sweep has ended or is paused, and all of it has arrived.
     pub complete: bool,
+    /// Like `complete`, apart from what the server has refused.
+    #[serde(default)]
+    pub settled: bool,
     /// Whether the coordinator sends to this server.
     pub sending: bool,
     /// The number of trials of which something is not yet sent. `None` if the coordinator has not
@@ -19,11 +22,4 @@ pub struct MlflowDocument {
     pub problem: Option<String>,
     /// The names and runs that the server has refused.
     pub refused: Vec<String>,
-}
-
-impl MlflowDocument {
-    /// Whether the fleet has results of the sweep that the server lacks.
-    pub fn lacks_results(&self) -> bool {
-        !self.complete || !self.refused.is_empty()
-    }
 }

@@ -6,6 +6,9 @@ use std::io::Read;
 
 use bonfire_spec::numerics::CACHE;
 use gemm_common::cache::CACHE_INFO;
+use object::LittleEndian;
+use object::elf::{ELF_NOTE_GNU, FileHeader64, NT_GNU_BUILD_ID};
+use object::read::elf::{FileHeader, ProgramHeader};
 
 /// The class on one line: build, CPU model, and what the matrix kernels depend on at run time,
 /// which is the instruction set and the first-level data cache (bytes, ways, bytes per line).
@@ -115,49 +118,16 @@ fn build_id() -> String {
 }
 
 /// The `NT_GNU_BUILD_ID` note of a little-endian 64-bit ELF file, if it is within `bytes`.
-///
-/// Source: System V ABI, "ELF-64 Object File Format", program headers and notes.
 fn elf_build_id(bytes: &[u8]) -> Option<&[u8]> {
-    const PT_NOTE: u64 = 4;
-    const NT_GNU_BUILD_ID: u64 = 3;
-    let number = |offset: usize, width: usize| -> Option<u64> {
-        let field = bytes.get(offset..offset.checked_add(width)?)?;
-        Some(
-            field
-                .iter()
-                .rev()
-                .fold(0, |sum, byte| sum << 8 | u64::from(*byte)),
-        )
-    };
-
-    if bytes.get(..6)? != b"\x7fELF\x02\x01" {
-        return None;
-    }
-
-    let table = number(32, 8)?;
-    let size = number(54, 2)?;
-    let count = number(56, 2)?;
-    for index in 0..count {
-        let header = usize::try_from(table.checked_add(index * size)?).ok()?;
-        if number(header, 4)? != PT_NOTE {
-            continue;
-        }
-        let mut note = usize::try_from(number(header + 8, 8)?).ok()?;
-        let end = note.checked_add(usize::try_from(number(header + 32, 8)?).ok()?)?;
-        while note + 12 <= end {
-            let name = usize::try_from(number(note, 4)?).ok()?;
-            let size = usize::try_from(number(note + 4, 4)?).ok()?;
-            let start = note + 12 + name.next_multiple_of(4);
-            if number(note + 8, 4)? == NT_GNU_BUILD_ID
-                && bytes.get(note + 12..note + 12 + name)? == b"GNU\0"
-            {
-                return bytes.get(start..start.checked_add(size)?);
-            }
-            note = start.checked_add(size.next_multiple_of(4))?;
-        }
-    }
-
-    None
+    let file = FileHeader64::<LittleEndian>::parse(bytes).ok()?;
+    let segments = file.program_headers(LittleEndian, bytes).ok()?;
+    let note = segments
+        .iter()
+        .filter_map(|segment| segment.notes(LittleEndian, bytes).ok()?)
+        .flatten()
+        .flatten()
+        .find(|note| note.name() == ELF_NOTE_GNU && note.n_type(LittleEndian) == NT_GNU_BUILD_ID)?;
+    Some(note.desc())
 }
 
 #[cfg(test)]
@@ -172,7 +142,7 @@ mod tests {
     /// A header, one program header for notes, and one note.
     fn elf(kind: u8, name: &[u8; 4], id: &[u8]) -> Vec<u8> {
         let mut file = vec![0; 120];
-        file[..6].copy_from_slice(b"\x7fELF\x02\x01");
+        file[..7].copy_from_slice(b"\x7fELF\x02\x01\x01");
         file[32] = 64;
         file[54] = 56;
         file[56] = 1;

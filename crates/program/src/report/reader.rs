@@ -108,15 +108,17 @@ impl<'a> ReportReader<'a> {
 
     pub(super) fn report_points(&self, line: &MetricsLine, step: u64, epoch: f64) {
         let time = clock::wall();
-        let point = |(key, value): &(String, f64)| Point {
+        let point = |key: &String, value: f64| Point {
             key: key.clone(),
             step,
             epoch,
-            value: *value,
+            value,
             time,
         };
-        if !line.metrics.is_empty() {
-            let points = line.metrics.iter().map(point).collect();
+        let finite = line.metrics.iter().map(|(key, value)| point(key, *value));
+        let not_finite = line.not_finite.iter().map(|key| point(key, f64::NAN));
+        let points: Vec<Point> = finite.chain(not_finite).collect();
+        if !points.is_empty() {
             self.trial.report_points(points);
         }
     }

@@ -27,7 +27,7 @@ impl ReportedMetrics {
         self.last_values.extend(line.metrics.iter().cloned());
         let mut messages = Vec::new();
         for name in &line.not_finite {
-            messages.push(format!("{name} is not a finite number and is left out"));
+            messages.push(format!("{name} is not a finite number"));
             self.left_out.insert(name.clone(), "always NaN or infinite");
         }
         for name in &line.not_numbers {
@@ -104,7 +104,7 @@ impl ReportedMetrics {
         }
         if names.is_empty() {
             return format!(
-                "{objective}; it reported no metrics: call bonfire.log, set metrics in the spec to read them from the output, or append JSON lines to the file that BONFIRE_METRICS names; Lightning's MLFlowLogger needs the run_id in MLFLOW_RUN_ID"
+                "{objective}; it reported no metrics: call bonfire.log, set metrics in the spec to read them from the output, or append JSON lines to the file that BONFIRE_METRICS names; MLflow's client only reports to bonfire if you set no MLFLOW_TRACKING_URI, and Lightning's MLFlowLogger needs the run_id in MLFLOW_RUN_ID"
             );
         }
         let similar = self

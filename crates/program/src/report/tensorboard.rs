@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::spec::Program;
 use bonfire_runtime::executor::trial::Trial;
+use bonfire_store::event_file::read_record;
 
-use self::event::{EventDecoder, read_record};
+use self::event::EventDecoder;
 use self::lines::{EventScalar, ScalarGrouper};
 use super::hook::now;
 use super::metrics::{MetricsLine, ProgramNote};

@@ -53,6 +53,8 @@ pub struct TrainedModel {
     pub entry: Option<Version>,
     /// The folder into which [`TrainedModel::fetch_image`] has written.
     pub image: Option<Arc<TempDir>>,
+    /// The encoding of new files, if it is not that of the training files.
+    pub encoding: Option<String>,
 }
 
 impl TrainedModel {
@@ -135,6 +137,7 @@ impl TrainedModel {
             files: None,
             entry: None,
             image: None,
+            encoding: None,
         };
         Ok(Some(trained))
     }
@@ -240,7 +243,11 @@ impl TrainedModel {
     /// # Errors
     /// Another version has written the description.
     pub fn spec(&self) -> Result<Spec, Error> {
-        documents::trial_spec(&self.description.spec, &self.name)
+        let mut spec = documents::trial_spec(&self.description.spec, &self.name)?;
+        if let Some(data) = spec.data.as_mut().filter(|_| self.encoding.is_some()) {
+            data.reading.encoding.clone_from(&self.encoding);
+        }
+        Ok(spec)
     }
 
     /// The input columns and the output.
@@ -451,6 +458,7 @@ pub async fn fetch(
         description,
         entry: None,
         image: None,
+        encoding: None,
     })
 }
 

@@ -162,6 +162,7 @@ pub async fn read_version(
         description,
         entry: Some(version.clone()),
         image: None,
+        encoding: None,
     })
 }
 

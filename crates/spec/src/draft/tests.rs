@@ -15,6 +15,7 @@ fn column(name: &str, kind: ColumnKind, distinct: u64) -> Column {
         nulls: 0,
         first_null: None,
         first_infinite: None,
+        dates: false,
         min: numeric.then_some(0.0),
         max: numeric.then_some(7.5),
         mean: numeric.then_some(1.0),

@@ -13,6 +13,7 @@ fn column(kind: ColumnKind, top: &[(&str, u64)], distribution: Vec<(f64, f64)>) 
         nulls: 0,
         first_null: None,
         first_infinite: None,
+        dates: false,
         min: None,
         max: None,
         mean: None,

@@ -120,7 +120,7 @@ pub use train::{Codec, DeviceSpec, EngineSpec, LocalUpdates, Period, Precision, 
 pub use tree::{DEPTH_MAX, NODES_MAX, TEXT_BYTES_MAX};
 pub use trees::TreesSpec;
 pub use trial_value::TrialValue;
-pub use units::{bytes as parse_bytes, duration as parse_duration_ms};
+pub use units::{bytes as parse_bytes, duration as parse_duration_ms, parse_duration};
 pub use values::{parameters_json, value_from_json, value_json};
 pub use warm_start::MODEL_FROM;
 pub use written::{SpecSource, Written};

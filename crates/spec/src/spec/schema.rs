@@ -207,7 +207,7 @@ fn type_json(ty: &FieldType) -> Json {
         FieldType::Any => any_json(),
         FieldType::Choice { words, .. } => json!({ "enum": words }),
         FieldType::Duration { .. } => {
-            json!({ "type": "string", "pattern": "^[0-9.]+ *(ms|s|m|h|d)$" })
+            json!({ "type": "string", "pattern": "^[0-9.]+ *(ms|s|m|h|d|w)$" })
         }
         FieldType::Bytes => json!({ "type": ["string", "integer"] }),
         FieldType::Period => {

@@ -1,16 +1,20 @@
-//! Parses and formats durations, sizes and periods.
+//! Parses and formats durations, sizes and periods, for specs and flags alike. `humantime` has more
+//! units than the schema of specs describes, and does not read sizes.
+
+use std::time::Duration;
 
 use super::{Millis, Period};
 
 /// Ten years.
 pub(super) const DURATION_MS_MAX: u64 = 10 * 366 * 86_400_000;
 
-const DURATION_UNITS: [(&str, u64); 5] = [
+const DURATION_UNITS: [(&str, u64); 6] = [
     ("ms", 1),
     ("s", 1_000),
     ("m", 60_000),
     ("h", 3_600_000),
     ("d", 86_400_000),
+    ("w", 604_800_000),
 ];
 
 const SIZE_UNITS: [(&str, u64); 9] = [
@@ -25,7 +29,17 @@ const SIZE_UNITS: [(&str, u64); 9] = [
     ("B", 1),
 ];
 
-/// Milliseconds for `500ms`, `90s`, `1.5h`, `1d`; at most ten years.
+/// Parses a duration such as `500ms`, `90s`, `1.5h`, `1d` or `2w`.
+///
+/// # Errors
+/// The text is none.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    parse_with_unit(text, &DURATION_UNITS)
+        .map(|ms| Duration::from_millis(ms.cast_unsigned()))
+        .ok_or_else(|| format!("{text:?} is not a duration such as 90m, 12h or 7d"))
+}
+
+/// The milliseconds of a duration of at most ten years.
 pub fn duration(text: &str) -> Option<i64> {
     parse_with_unit(text, &DURATION_UNITS).filter(|ms| *ms <= DURATION_MS_MAX as i64)
 }
@@ -75,7 +89,9 @@ pub(super) fn period(text: &str) -> Option<Period> {
 
 /// The shortest exact form: `90s`, `2h`.
 fn duration_text(ms: u64) -> String {
-    let fits = |(_, unit): &&(&str, u64)| ms >= *unit && ms.is_multiple_of(*unit);
+    // No weeks: the digests of stored specs depend on this text.
+    let fits =
+        |(name, unit): &&(&str, u64)| *name != "w" && ms >= *unit && ms.is_multiple_of(*unit);
     let (name, unit) = DURATION_UNITS
         .iter()
         .rev()
@@ -151,7 +167,7 @@ mod tests {
                 ("1 d", Some(86_400_000)),
                 ("0s", Some(0)),
                 ("-1s", None),
-                ("1w", None),
+                ("1w", Some(604_800_000)),
                 ("1e3s", None),
                 ("s", None),
                 ("1", None),
@@ -159,6 +175,8 @@ mod tests {
                 ("4000d", None),
             ],
         );
+        assert_eq!(parse_duration("1.5h"), Ok(Duration::from_secs(5_400)));
+        assert_eq!(duration_text(604_800_000), "7d");
         for ms in [0, 1, 999, 1_000, 90_000, 5_400_000, 86_400_000] {
             assert_eq!(duration(&duration_text(ms)), Some(ms as i64));
         }

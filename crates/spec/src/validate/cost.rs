@@ -208,6 +208,7 @@ mod tests {
             nulls: 0,
             first_null: None,
             first_infinite: None,
+            dates: false,
             min: None,
             max: None,
             mean: None,

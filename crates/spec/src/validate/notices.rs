@@ -223,6 +223,7 @@ mod tests {
             nulls: 0,
             first_null: None,
             first_infinite: None,
+            dates: false,
             min: Some(min),
             max: Some(max),
             mean: Some(f64::midpoint(min, max)),

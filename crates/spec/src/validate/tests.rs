@@ -28,6 +28,7 @@ fn column(name: &str, kind: ColumnKind) -> Column {
         nulls: 0,
         first_null: None,
         first_infinite: None,
+        dates: false,
         min: Some(0.0),
         max: Some(1.0),
         mean: Some(0.5),

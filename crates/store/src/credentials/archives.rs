@@ -5,6 +5,7 @@ use std::io::{Cursor, Read};
 use std::path::Path;
 
 use super::{Credentials, DATA_MARKER, SEARCHED_DATA_BYTES_MAX};
+use crate::Decompressed;
 
 /// How much of a file's start shows its format.
 pub(super) const MAGIC_BYTES: u64 = 262;
@@ -101,17 +102,17 @@ fn search_zip(
 /// The bytes of the tar archive in a file that may be compressed with gzip or zstd.
 fn unpack<'a>(mut file: Box<dyn Read + 'a>) -> Option<Box<dyn Read + 'a>> {
     for _ in 0..=LAYERS_MAX {
-        let mut start = Vec::new();
-        let mut limited = file.by_ref().take(MAGIC_BYTES);
-        limited.read_to_end(&mut start).ok()?;
-        let whole = Cursor::new(start.clone()).chain(file);
+        let mut content = Decompressed::new(file).ok()?;
+        if content.was_compressed() {
+            file = Box::new(content);
+            continue;
+        }
 
-        file = match start.as_slice() {
-            [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::new(whole).ok()?),
-            [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(whole)),
-            _ if start.get(TAR_MAGIC_OFFSET..) == Some(b"ustar") => return Some(Box::new(whole)),
-            _ => return None,
-        };
+        let mut start = Vec::new();
+        let mut limited = content.by_ref().take(MAGIC_BYTES);
+        limited.read_to_end(&mut start).ok()?;
+        let is_tar = start.get(TAR_MAGIC_OFFSET..) == Some(b"ustar");
+        return is_tar.then(|| Box::new(Cursor::new(start).chain(content)) as _);
     }
     None
 }

@@ -1,4 +1,5 @@
 //! Finds the settings for S3, and the credentials in the order of the AWS tools.
+//! `object_store` signs the requests, but reads no profiles and starts no `credential_process`.
 
 mod key_file;
 mod profile;

@@ -1,5 +1,6 @@
 //! Finds the settings for Azure: the variables of the program `az` first, then identities in the
-//! order of Microsoft's libraries.
+//! order of Microsoft's libraries. `object_store` gets the tokens, but has neither that order nor
+//! connection strings.
 
 mod sign;
 

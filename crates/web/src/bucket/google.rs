@@ -1,5 +1,6 @@
 //! Finds the credentials for Google Cloud Storage as Google's libraries do: the file that the
-//! environment names, the file of `gcloud`, the account of the machine.
+//! environment names, the file of `gcloud`, the account of the machine. `object_store` knows
+//! neither workload identity federation nor impersonation.
 
 mod login;
 

@@ -4,35 +4,29 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufWriter, Cursor, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
 
 use axum::body::Body;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::TEXT_BYTES_MAX;
+use bonfire_store::Decompressed;
 use bonfire_store::credentials::{DATA_MARKER, Filter, Verdict};
+use bonfire_store::program_archive::{BYTES_MAX, FILES_MAX, Packer};
 use bytes::Bytes;
 use tar::EntryType;
 use tokio::runtime::Handle;
 
 use crate::api::http::blobs::{UploadOutcome, next_chunk};
 
-/// Maximum size of all files together.
-const CONTENTS_BYTES_MAX: u64 = 512 << 20;
 /// Maximum size of a body, which also has a header for each entry.
-const BODY_BYTES_MAX: u64 = 2 * CONTENTS_BYTES_MAX;
-/// Maximum number of files, folders and links.
-const ENTRIES_MAX: usize = 100_000;
+const BODY_BYTES_MAX: u64 = 2 * BYTES_MAX;
 const PATH_BYTES_MAX: usize = 1_024;
 /// Maximum size of the headers of an entry, which are read into memory.
 const HEADERS_BYTES_MAX: u64 = 64 << 10;
 /// Maximum size of the zeros after the last entry.
 const PADDING_BYTES_MAX: u64 = 1 << 20;
-/// The modification time of all packed files. This and `ZSTD_LEVEL` match the CLI's values, so that
-/// the CLI and the coordinator pack equal files into the same blob.
-const PACKED_MTIME: u64 = 946_684_800;
-const ZSTD_LEVEL: i32 = 3;
 
 /// The files of an archive.
 pub(super) struct Archive {
@@ -74,7 +68,7 @@ impl Archive {
             packed: tempfile::tempfile_in(folder)?,
         };
         let read_budget = Cell::new(HEADERS_BYTES_MAX);
-        let inner = decompress(BodyReader::new(body))?;
+        let inner = Box::new(Decompressed::new(BodyReader::new(body))?);
         let mut tar = tar::Archive::new(LimitedReader {
             inner,
             remaining: &read_budget,
@@ -95,16 +89,16 @@ impl Archive {
             }
 
             let size = entry.size();
-            if count >= ENTRIES_MAX {
-                return Err(too_large(&format!("{ENTRIES_MAX} files and folders")));
+            if count >= FILES_MAX {
+                return Err(too_large(&format!("{FILES_MAX} files and folders")));
             }
 
             // A hard link counts with the size of its target.
             let link_target = archive.hard_link_target(&entry)?;
             total_bytes =
                 total_bytes.saturating_add(link_target.map_or(size, |file| file.bytes.max(size)));
-            if total_bytes > CONTENTS_BYTES_MAX {
-                return Err(too_large(&format!("{} MiB", CONTENTS_BYTES_MAX >> 20)));
+            if total_bytes > BYTES_MAX {
+                return Err(too_large(&format!("{} MiB", BYTES_MAX >> 20)));
             }
 
             read_budget.set(size);
@@ -188,7 +182,7 @@ impl Archive {
             .into_iter()
             .filter_map(|(path, entry)| Some((path.strip_prefix(folder).ok()?.to_owned(), entry)))
             .collect();
-        Ok(text)
+        Ok(bonfire_domain::text::to_utf8(text))
     }
 
     /// Whether an entry starts like the `format` file of a bonfire data directory.
@@ -227,21 +221,16 @@ impl Archive {
             return Ok(None);
         }
 
-        let encoder = zstd::Encoder::new(BufWriter::new(&self.packed), ZSTD_LEVEL)?;
-        let mut tar = tar::Builder::new(encoder);
+        let mut packer = Packer::new(&self.packed)?;
         for (path, content) in &self.files {
             let SubmittedEntry::File(content) = content else {
                 continue;
             };
-            let mut header = tar::Header::new_gnu();
-            header.set_size(content.bytes);
-            header.set_mtime(PACKED_MTIME);
-            header.set_mode(if content.is_executable { 0o755 } else { 0o644 });
             self.contents.seek(SeekFrom::Start(content.offset))?;
-            tar.append_data(&mut header, path, (&self.contents).take(content.bytes))?;
+            packer.add(path, &self.contents, content.bytes, content.is_executable)?;
         }
 
-        tar.into_inner()?.finish()?.flush()?;
+        packer.finish()?;
         self.packed.rewind()?;
         let blob = bonfire_store::blob_of(self.packed.try_clone()?)?;
         self.packed.rewind()?;
@@ -282,18 +271,6 @@ fn unsupported(path: &Path, what: &str) -> io::Error {
     invalid(&format!(
         "{path:?} {what}; make the archive with tar c --format=gnu"
     ))
-}
-
-/// Recognises the compression by the first bytes.
-fn decompress(mut body: BodyReader) -> io::Result<Box<dyn Read>> {
-    let mut start = Vec::new();
-    body.by_ref().take(4).read_to_end(&mut start)?;
-    let stream = Cursor::new(start.clone()).chain(body);
-    Ok(match start[..] {
-        [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(stream)),
-        [0x28, 0xb5, 0x2f, 0xfd] => Box::new(zstd::Decoder::new(stream)?),
-        _ => Box::new(stream),
-    })
 }
 
 fn invalid(text: &str) -> io::Error {

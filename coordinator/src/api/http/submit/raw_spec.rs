@@ -133,11 +133,7 @@ fn find(library: &Library, reference: &str) -> Result<(String, Digest), String> 
         });
     };
 
-    let version = match prefix {
-        None => versions.last(),
-        Some("") => None,
-        Some(prefix) => versions.iter().find(|v| v.hex().starts_with(prefix)),
-    };
+    let version = bonfire_domain::dataset::select_version(versions, prefix);
     let missing = || format!("dataset {name} has no such version; see /v1/datasets/{name}");
-    Ok((name.to_owned(), *version.ok_or_else(missing)?))
+    Ok((name.to_owned(), version.ok_or_else(missing)?))
 }

@@ -10,11 +10,10 @@ use bonfire_domain::admission::leftover_checkpoints::LeftoverFilter;
 use bonfire_domain::admission::paths::{relative_path, script_of, words};
 use bonfire_domain::spec::{Problem, Program};
 use bonfire_store::credentials::{Filter, Verdict, is_credentials, is_named_by, left_out_note};
+use bonfire_store::program_archive::{ENVIRONMENT_MARKS, EXCLUDED};
 
 use super::archive::{Archive, SubmittedEntry, normalize_path};
 
-/// Names of files and folders that are never stored.
-const PRIVATE: [&str; 2] = [".git", "__pycache__"];
 /// Maximum number of paths that a note names.
 const LISTED_PATHS_MAX: usize = 5;
 
@@ -176,8 +175,8 @@ fn find_private(archive: &Archive) -> BTreeSet<PathBuf> {
         for part in path.ancestors() {
             let name = part.file_name().and_then(|name| name.to_str());
             let private_path = match name.unwrap_or_default() {
-                name if PRIVATE.contains(&name) => Some(part),
-                "pyvenv.cfg" | "conda-meta" => part.parent(),
+                name if EXCLUDED.contains(&name) => Some(part),
+                name if ENVIRONMENT_MARKS.contains(&name) => part.parent(),
                 "format" if part == path && archive.is_data_directory_marker(*entry) => {
                     part.parent()
                 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bonfire_domain::cluster::{Ranking, Sweep, Trial, TrialState};
+use bonfire_mlflow::Failure;
 
-use crate::controllers::mlflow::failure::Failure;
 use crate::controllers::mlflow::known_run::{KnownRun, hash};
 
 /// Maximum number of refusals that are listed for a sweep.
@@ -40,6 +40,8 @@ pub(super) struct RunProgress {
     pub(super) has_ended: bool,
     pub(super) refusal: Option<String>,
     pub(super) retries_refused_names: bool,
+    /// For a nested run: a hash of what it was like when the server last had all of it.
+    pub(super) sent_as: Option<u64>,
 }
 
 /// If this has not changed, the trial has nothing new to send.

@@ -7,14 +7,13 @@
 
 use std::collections::BTreeMap;
 
+use bonfire_mlflow::{Failure, names};
 use tokio::task::spawn_blocking;
 
 use super::progress::RunProgress;
 use crate::controllers::mlflow::bodies::Batch;
 use crate::controllers::mlflow::description::{RUN_KEY_TAG, RunDescription, STATE_TAG};
-use crate::controllers::mlflow::failure::Failure;
 use crate::controllers::mlflow::known_run::{KnownRun, pair};
-use crate::controllers::mlflow::names;
 use crate::controllers::mlflow::run::StoredValues;
 use crate::controllers::mlflow::server::Server;
 use crate::tracking::tracker::Points;
@@ -103,10 +102,13 @@ async fn last_steps(stored: &[StoredValues]) -> Result<BTreeMap<String, u64>, Fa
         .collect();
     let reading = spawn_blocking(move || {
         let points = Points::open(chain).map_err(Failure::other)?;
-        Ok(points
-            .last_steps()
-            .map(|(key, step)| (names::metric_name(key), step))
-            .collect())
+        // Two metrics may have the same name here.
+        let mut steps = BTreeMap::new();
+        for (key, step) in points.last_steps() {
+            let last = steps.entry(names::metric_name(key)).or_insert(step);
+            *last = step.max(*last);
+        }
+        Ok(steps)
     });
     reading.await.map_err(Failure::other)?
 }

@@ -1,5 +1,6 @@
 //! Finds or creates the runs of a sweep on the server, and sends one run.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -7,6 +8,7 @@ use bonfire_domain::TrialId;
 use bonfire_domain::cluster::{Cluster, Sweep, Trial};
 use bonfire_domain::model::metric::Point;
 use bonfire_domain::view::{reported_values, run_id, time_of};
+use bonfire_mlflow::{Failure, FailureKind};
 use bonfire_records::{Pair, RunData, RunsError};
 use bonfire_store::segment::AttemptReports;
 use serde_json::json;
@@ -15,11 +17,10 @@ use super::progress::{RunProgress, SweepProgress};
 use super::replacement::{OVERRULED_TAG, replace_if_misleading, replace_if_overruled};
 use crate::controllers::mlflow::MlflowParts;
 use crate::controllers::mlflow::description::{
-    NOTE_TAG, RUN_KEY_TAG, RunDescription, experiment_name, sweep_tag,
+    NOTE_TAG, PARENT_TAG, RUN_KEY_TAG, RunDescription, experiment_name, sweep_tag, trial_key,
 };
-use crate::controllers::mlflow::failure::{Failure, FailureKind};
 use crate::controllers::mlflow::known_run::{KnownRun, RESTORE_TAG};
-use crate::controllers::mlflow::run::{RunSender, StoredValues};
+use crate::controllers::mlflow::run::{RunSender, StoredValues, Values};
 use crate::controllers::mlflow::server::Server;
 use crate::tracking::ancestors::chain;
 use crate::tracking::tracker::Series;
@@ -104,11 +105,7 @@ impl Target {
             tag("mlflow.runName", &wanted.name),
             tag(NOTE_TAG, &wanted.note),
         ];
-        tags.extend(
-            self.parent
-                .iter()
-                .map(|parent| tag("mlflow.parentRunId", parent)),
-        );
+        tags.extend(self.parent.iter().map(|parent| tag(PARENT_TAG, parent)));
         if !wanted.overruled.is_empty() {
             tags.push(tag(OVERRULED_TAG, &wanted.overruled));
         }
@@ -129,16 +126,19 @@ impl Target {
     }
 
     /// Sends a trial. Returns whether nothing is left to send.
+    ///
+    /// - `runs`: the trial's own run and its nested runs, by key.
     pub(super) async fn send_trial(
         &self,
         id: TrialId,
         place: Option<u32>,
-        run: &mut RunProgress,
+        runs: &mut BTreeMap<String, RunProgress>,
     ) -> Result<bool, Failure> {
         let Some((sweep, trial)) = self.cluster.sweep(id.sweep).zip(self.cluster.trial(id)) else {
             return Ok(true);
         };
 
+        let run = runs.entry(trial_key(&trial)).or_default();
         let logged = self.logged_by_program(sweep, &trial).await?;
         let wanted = RunDescription::of_trial(
             &self.cluster,
@@ -165,14 +165,15 @@ impl Target {
         if run.id.is_none() {
             self.create(&wanted, run).await?;
         }
-        self.send(&wanted, stored, run).await
+        let is_complete = self.send(&wanted, Values::OfTrial(stored), run).await?;
+        Ok(is_complete && self.send_nested(sweep, &trial, runs).await?)
     }
 
     /// Sends to a run that exists. Returns whether nothing is left to send.
     pub(super) async fn send(
         &self,
         wanted: &RunDescription,
-        stored: Vec<StoredValues>,
+        values: Values,
         run: &mut RunProgress,
     ) -> Result<bool, Failure> {
         let id = run.id.clone().unwrap_or_default();
@@ -184,7 +185,7 @@ impl Target {
         let mut is_complete = true;
         if !known.is_deleted {
             match self
-                .send_parts(wanted, stored, &mut known, &mut run.retries_refused_names)
+                .send_parts(wanted, values, &mut known, &mut run.retries_refused_names)
                 .await
             {
                 Ok(has_sent_all) => is_complete = has_sent_all,
@@ -211,7 +212,7 @@ impl Target {
     async fn send_parts(
         &self,
         wanted: &RunDescription,
-        stored: Vec<StoredValues>,
+        values: Values,
         known: &mut KnownRun,
         retries_refused_names: &mut bool,
     ) -> Result<bool, Failure> {
@@ -219,14 +220,20 @@ impl Target {
             server: &self.server,
             metrics: &self.parts.metrics,
             known,
+            deadline: self.deadline,
+            has_sent: false,
         };
 
         // A restored fleet gives the numbers of attempts a second time, so the cursor may count
         // values that the fleet has lost.
-        let restore = match self.parts.restore_mark.0 {
+        let mut restore = match self.parts.restore_mark.0 {
             0 => String::new(),
             mark => mark.to_string(),
         };
+        // The order of logged values is not that of their arrival, so new ones void the cursor.
+        if let Values::Logged(metrics) = &values {
+            restore += &format!("/{}", metrics.len());
+        }
         let has_names_to_retry = *retries_refused_names && !sender.known.refused_names.is_empty();
         if has_names_to_retry || !sender.known.has_tag(RESTORE_TAG, &restore) {
             sender.start_over(&restore).await?;
@@ -234,7 +241,7 @@ impl Target {
         *retries_refused_names = false;
         sender.send_texts(wanted).await?;
 
-        let is_complete = sender.send_values(stored, self.deadline).await?;
+        let is_complete = sender.send_values(values).await?;
         if is_complete {
             sender.send_status(&wanted.status, wanted.ended).await?;
         }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Seek, Write};
+use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::dataset::BlobRef;
+use bonfire_store::program_archive::Packer;
 
-use super::{COMPRESSION, Files, MODIFIED, is_executable, is_not_found};
+use super::{Files, is_executable, is_not_found};
 
 impl Files {
     /// Digest and size of the archive.
@@ -68,8 +69,7 @@ impl Files {
     /// A file cannot be read, or a file that the spec names itself was deleted.
     pub fn pack(&self, into: File) -> io::Result<Vec<PathBuf>> {
         let mut deleted = Vec::new();
-        let mut archive =
-            tar::Builder::new(zstd::Encoder::new(io::BufWriter::new(into), COMPRESSION)?);
+        let mut packer = Packer::new(into)?;
         for (path, (source, _)) in &self.all {
             let is_named = self.listed.contains(path) || self.product.as_ref() == Some(path);
             let read = fs::read(source).and_then(|content| Ok((content, is_executable(source)?)));
@@ -85,13 +85,14 @@ impl Files {
                 }
             };
 
-            let mut header = tar::Header::new_gnu();
-            header.set_size(content.len() as u64);
-            header.set_mtime(MODIFIED);
-            header.set_mode(if is_executable { 0o755 } else { 0o644 });
-            archive.append_data(&mut header, path, content.as_slice())?;
+            packer.add(
+                path,
+                content.as_slice(),
+                content.len() as u64,
+                is_executable,
+            )?;
         }
-        archive.into_inner()?.finish()?.flush()?;
+        packer.finish()?;
         Ok(deleted)
     }
 }

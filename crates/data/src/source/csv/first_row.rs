@@ -2,9 +2,9 @@
 
 use std::collections::HashSet;
 
-use crate::date::PossibleFormats;
 use crate::nulls::{Missing, NullValues};
 use crate::number::{Decimal, parse};
+use bonfire_spec::dates::PossibleFormats;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FirstRowKind {

@@ -33,7 +33,7 @@ fn separators_titles_and_blank_rows_are_recognised() {
 }
 
 #[test]
-fn encodings_are_detected() {
+fn a_byte_order_mark_or_the_setting_names_the_encoding() {
     let text = TABLE.replace("Bonn", "Köln");
     check("a.csv", format!("\u{feff}{text}"), COLUMNS);
     let utf16 =
@@ -48,21 +48,50 @@ fn encodings_are_detected() {
         [&[0xfe, 0xff], utf16(u16::to_be_bytes).as_slice()].concat(),
         COLUMNS,
     );
-    check("a.csv", utf16(u16::to_le_bytes), COLUMNS);
-    let latin: Vec<u8> = text.chars().map(|c| c as u8).collect();
-    check("a.csv", &latin, COLUMNS);
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("a.csv");
-    std::fs::write(&path, latin).unwrap();
-    let preview = peek(&path, &ImportOptions::default()).unwrap();
-    assert_eq!(preview.columns[2].top[0].0, "Köln");
-    let notice = preview.notices[0].to_string();
-    assert!(notice.contains("Windows-1252"), "{notice}");
     check(
         "a.csv",
-        b"a,b\n\0\x01\x02",
-        Err("DIR/a.csv: not a text file: it contains NUL bytes"),
+        utf16(u16::to_le_bytes),
+        Err(
+            "DIR/a.csv: not a text file: it contains NUL bytes; if it is UTF-16, set data.encoding or --encoding to utf-16",
+        ),
     );
+
+    let directory = tempfile::tempdir().unwrap();
+    let many = "1,Bonn\n".repeat(20_000);
+    for (name, before, row, line) in [
+        ("a.csv", "id,city\n".to_owned(), "1,Москва\n", 2),
+        ("b.csv", format!("id,city\n{many}"), "1,Москва\n", 20_002),
+        (
+            "a.jsonl",
+            String::new(),
+            "{\"id\": 1, \"city\": \"Москва\"}\n",
+            1,
+        ),
+        ("a.txt", "a line\n".to_owned(), "Москва\n", 2),
+    ] {
+        let path = directory.path().join(name);
+        let text = before + row;
+        std::fs::write(&path, encoding_rs::WINDOWS_1251.encode(&text).0).unwrap();
+        let mut options = ImportOptions::default();
+        let read = |options: &ImportOptions| {
+            crate::import(
+                &path,
+                options,
+                tempfile::tempdir().unwrap().path(),
+                &mut |_| true,
+            )
+        };
+
+        let error = read(&options).unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("{name}: line {line} is not in UTF-8")),
+            "{error}"
+        );
+        options.reading.encoding = Some("windows-1251".to_owned());
+        let (dataset, ..) = read(&options).unwrap();
+        let mut values = dataset.columns.iter().flat_map(|column| &column.top);
+        assert!(values.any(|(value, _)| value == "Москва"), "{name}");
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Files from `docker save`.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
 
 use serde_json::Value;
@@ -13,12 +13,9 @@ const LIST_BYTES_MAX: u64 = 16 << 20;
 
 /// Returns the uncompressed content of a file, and whether the file is compressed.
 pub fn open(path: &Path) -> io::Result<(Box<dyn Read + Send>, bool)> {
-    let mut file = BufReader::new(File::open(path)?);
-    Ok(match file.fill_buf()? {
-        [0x1f, 0x8b, ..] => (Box::new(flate2::bufread::MultiGzDecoder::new(file)), true),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => (Box::new(zstd::Decoder::with_buffer(file)?), true),
-        _ => (Box::new(file), false),
-    })
+    let content = bonfire_store::Decompressed::new(BufReader::new(File::open(path)?))?;
+    let was_compressed = content.was_compressed();
+    Ok((Box::new(content), was_compressed))
 }
 
 /// Apptainer's name for the format of a plain archive.

@@ -1,17 +1,11 @@
-//! The format of event files: TFRecord, with a message `tensorflow.Event` in each record. Only the
-//! fields for scalars are declared.
+//! Finds the scalars in the events of TensorBoard.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufReader, Read, Seek};
 use std::time::Duration;
 
+use bonfire_store::event_file::{EventProto, SummaryValueProto};
 use prost::Message;
 
-/// The length with its checksum, and the checksum after the data.
-const HEADER_BYTES: u64 = 12;
-const FOOTER_BYTES: u64 = 4;
-/// Larger records, such as videos, are skipped.
-const RECORD_BYTES_MAX: u64 = 64 << 20;
 /// Values of `tensorflow.DataType`.
 const FLOAT: i32 = 1;
 const DOUBLE: i32 = 2;
@@ -31,110 +25,6 @@ pub struct ScalarEvent {
 pub struct EventDecoder {
     /// The tags of tensors that are scalars. Writers may say that only with the first value.
     scalar_tags: BTreeSet<String>,
-}
-
-/// The message `tensorflow.Event`: the content of a record.
-#[derive(Message)]
-struct EventProto {
-    #[prost(double, tag = "1")]
-    wall_time: f64,
-    #[prost(int64, tag = "2")]
-    step: i64,
-    #[prost(message, optional, tag = "5")]
-    summary: Option<SummaryProto>,
-}
-
-/// The message `tensorflow.Summary`: the values of an event.
-#[derive(Message)]
-struct SummaryProto {
-    #[prost(message, repeated, tag = "1")]
-    values: Vec<SummaryValueProto>,
-}
-
-/// The message `tensorflow.Summary.Value`: a tag with a number or a tensor.
-#[derive(Message)]
-struct SummaryValueProto {
-    #[prost(string, tag = "1")]
-    tag: String,
-    #[prost(float, optional, tag = "2")]
-    simple_value: Option<f32>,
-    #[prost(message, optional, tag = "8")]
-    tensor: Option<TensorProto>,
-    #[prost(message, optional, tag = "9")]
-    metadata: Option<SummaryMetadataProto>,
-}
-
-/// The message `tensorflow.SummaryMetadata`, which says how to interpret a value.
-#[derive(Message)]
-struct SummaryMetadataProto {
-    #[prost(message, optional, tag = "1")]
-    plugin: Option<PluginDataProto>,
-}
-
-/// Names the TensorBoard plugin that shows a value, such as `scalars`.
-#[derive(Message)]
-struct PluginDataProto {
-    #[prost(string, tag = "1")]
-    name: String,
-}
-
-/// The data of a tensor. Only tensors with a single number are read.
-#[derive(Message)]
-struct TensorProto {
-    #[prost(int32, tag = "1")]
-    data_type: i32,
-    /// The numbers in little-endian order. If empty, the numbers are in the list for `data_type`.
-    #[prost(bytes = "vec", tag = "4")]
-    content: Vec<u8>,
-    #[prost(float, repeated, tag = "5")]
-    floats: Vec<f32>,
-    #[prost(double, repeated, tag = "6")]
-    doubles: Vec<f64>,
-    #[prost(int32, repeated, tag = "7")]
-    ints: Vec<i32>,
-    #[prost(int64, repeated, tag = "10")]
-    longs: Vec<i64>,
-}
-
-/// The data of the next record, and the record's size in the file. `None` if the `available` bytes
-/// do not hold the whole record yet.
-///
-/// # Errors
-/// [`io::ErrorKind::InvalidData`] for a wrong checksum.
-pub fn read_record(
-    reader: &mut BufReader<impl Read + Seek>,
-    available: u64,
-) -> io::Result<Option<(Vec<u8>, u64)>> {
-    if available < HEADER_BYTES {
-        return Ok(None);
-    }
-    let mut length = [0; 8];
-    reader.read_exact(&mut length)?;
-    verify_checksum(reader, &length)?;
-    let length = u64::from_le_bytes(length);
-    let total = length.saturating_add(HEADER_BYTES + FOOTER_BYTES);
-    if total > available {
-        return Ok(None);
-    }
-    if length > RECORD_BYTES_MAX {
-        reader.seek_relative((length + FOOTER_BYTES) as i64)?;
-        return Ok(Some((Vec::new(), total)));
-    }
-    let mut data = vec![0; length as usize];
-    reader.read_exact(&mut data)?;
-    verify_checksum(reader, &data)?;
-    Ok(Some((data, total)))
-}
-
-/// Reads and verifies the masked checksum that follows `data`.
-fn verify_checksum(reader: &mut impl Read, data: &[u8]) -> io::Result<()> {
-    let mut stored = [0; 4];
-    reader.read_exact(&mut stored)?;
-    let crc = crc32c::crc32c(data);
-    let masked = crc.rotate_right(15).wrapping_add(0xa282_ead8);
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "a checksum is wrong");
-    let is_intact = masked == u32::from_le_bytes(stored);
-    is_intact.then_some(()).ok_or_else(damaged)
 }
 
 impl EventDecoder {

@@ -15,18 +15,10 @@ const JSON: [&str; 3] = ["json", "jsonl", "ndjson"];
 
 /// The first bytes of a file, after decompressing it.
 pub fn start(path: &Path) -> io::Result<Vec<u8>> {
+    let content = bonfire_store::Decompressed::new(File::open(path)?)?;
     let mut start = Vec::new();
-    File::open(path)?
-        .take(START_BYTES)
-        .read_to_end(&mut start)?;
-    let decoder: Box<dyn Read> = match start.as_slice() {
-        [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(File::open(path)?)),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::new(File::open(path)?)?),
-        _ => return Ok(start),
-    };
-    start.clear();
     // The import reports a damaged file.
-    let _ = decoder.take(START_BYTES).read_to_end(&mut start);
+    let _ = content.take(START_BYTES).read_to_end(&mut start);
     Ok(start)
 }
 

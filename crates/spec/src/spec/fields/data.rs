@@ -294,7 +294,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::new(
         "data.encoding",
         FieldType::Text,
-        "the encoding of text files, such as windows-1252 or shift_jis; detected by default",
+        "the encoding of text files, such as windows-1252 or shift_jis; by default UTF-8, or what a byte order mark says",
         accessors!(data?.reading.encoding),
     ),
     Field::new(

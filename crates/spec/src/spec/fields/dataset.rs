@@ -51,6 +51,7 @@ pub(super) const FIELDS: &[Field] = &[
     Field::plain("source.pages", FieldType::ScalarOrMap { scalar: &FieldType::choice(&["link", "one"]), map: &FieldType::OneKeyOf(PAGES) }, "how to get the next page of an HTTP API").nullable(),
     Field::plain("source.headers", FieldType::Map { of: &FieldType::AnyScalarAsText }, "headers of HTTP requests; their values may name environment variables"),
     Field::plain("incremental", FieldType::Bool, "whether an update reads only new rows; for tables of PostgreSQL"),
+    Field::plain("encoding", FieldType::Text, "encoding of text files, such as windows-1252; by default UTF-8, or what a byte order mark says").nullable(),
     Field::plain("types", COLUMNS, "kinds of columns, instead of the detected ones"),
     Field::plain("schema", COLUMNS, "all columns with their kinds; an import with other columns is refused"),
     Field::plain("key", TEXTS, "columns that identify a row, if the source does not say so"),

@@ -1,5 +1,7 @@
 //! Turns our names and texts into names and texts that an MLflow server accepts.
 
+use std::collections::BTreeMap;
+
 use bonfire_domain::Digest;
 use bonfire_domain::model::metric::SYSTEM_PREFIX;
 
@@ -10,8 +12,8 @@ const NAME_CHARS_MAX: usize = 250;
 const TEXT_CHARS_MAX: usize = 5_000;
 
 /// The name of a parameter or tag on the server. MLflow allows letters, digits, spaces and
-/// `_ - . : /`. Each other character has its own replacement, so that two curves do not merge.
-pub(super) fn name(ours: &str) -> String {
+/// `_ - . : /`. Other characters are replaced.
+pub fn name(ours: &str) -> String {
     let mut name = String::with_capacity(ours.len());
     for character in ours.chars() {
         match character {
@@ -44,15 +46,46 @@ pub(super) fn name(ours: &str) -> String {
     }
 
     if name.chars().count() > NAME_CHARS_MAX {
-        let suffix = format!("_{}", Digest::of(ours.as_bytes()).short());
-        let start = name.chars().take(NAME_CHARS_MAX - suffix.len());
-        name = start.chain(suffix.chars()).collect();
+        name = with_digest(&name, ours);
     }
     name
 }
 
+fn with_digest(name: &str, ours: &str) -> String {
+    let suffix = format!("_{}", Digest::of(ours.as_bytes()).short());
+    let start = name.chars().take(NAME_CHARS_MAX - suffix.len());
+    start.chain(suffix.chars()).collect()
+}
+
+/// The names of the metrics of one run on the server, by our names.
+#[derive(Clone, Debug, Default)]
+pub struct MetricNames(BTreeMap<String, String>);
+
+impl MetricNames {
+    /// Like [`metric_name`], but with a digest at its end if an earlier metric has that name.
+    pub fn of(&mut self, ours: &str) -> &str {
+        if !self.0.contains_key(ours) {
+            let mut name = metric_name(ours);
+            if self.0.values().any(|taken| *taken == name) {
+                name = with_digest(&name, ours);
+            }
+            self.0.insert(ours.to_owned(), name);
+        }
+        &self.0[ours]
+    }
+
+    /// Names metrics that were reported together. Those whose names need no change come first.
+    pub fn add<'a>(&mut self, ours: impl Iterator<Item = &'a str>) {
+        let mut new: Vec<&str> = ours.filter(|ours| !self.0.contains_key(*ours)).collect();
+        new.sort_by_key(|ours| metric_name(ours) != *ours);
+        for ours in new {
+            self.of(ours);
+        }
+    }
+}
+
 /// The name of a metric on the server. MLflow's pages have a tab for metrics below `system/`.
-pub(super) fn metric_name(ours: &str) -> String {
+pub fn metric_name(ours: &str) -> String {
     match ours.strip_prefix(SYSTEM_PREFIX) {
         Some(rest) => name(&format!("system/{rest}")),
         None => name(ours),
@@ -60,7 +93,7 @@ pub(super) fn metric_name(ours: &str) -> String {
 }
 
 /// The value of a parameter or tag on the server. PostgreSQL cannot store a zero byte.
-pub(super) fn text(ours: &str) -> String {
+pub fn text(ours: &str) -> String {
     let mut text = ours.replace('\0', " ");
     if text.chars().count() > TEXT_CHARS_MAX {
         let start = text.chars().take(TEXT_CHARS_MAX - 3);
@@ -87,6 +120,16 @@ mod tests {
         ] {
             assert_eq!(metric_name(ours), theirs);
         }
+    }
+
+    #[test]
+    fn different_metrics_keep_different_names() {
+        let mut names = MetricNames::default();
+        names.add(["Acc@1", "Acc_at_1", "f(x)"].into_iter());
+        assert_eq!(names.of("Acc_at_1"), "Acc_at_1");
+        assert!(names.of("Acc@1").starts_with("Acc_at_1_"));
+        assert_eq!(names.of("f(x)"), "f_x");
+        assert!(names.of("f_x").starts_with("f_x_"));
     }
 
     #[test]

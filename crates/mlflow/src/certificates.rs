@@ -1,11 +1,12 @@
 //! The certificates for an MLflow server, from the variables of MLflow's own client.
 
 use std::path::Path;
+use std::time::Duration;
 
 use bonfire_web::{Check, Client, Trust, WebError, variable};
 
 /// A client with the certificates that the environment names.
-pub(super) fn client() -> Result<Client, String> {
+pub fn client(silence_max: Duration) -> Result<Client, String> {
     let name = "MLFLOW_TRACKING_SERVER_CERT_PATH";
     let mut trust = match variable(name) {
         Some(file) => Trust::file(Path::new(&file)).map_err(|error| format!("{name}: {error}"))?,
@@ -25,7 +26,12 @@ pub(super) fn client() -> Result<Client, String> {
         .config(identity)
         .map_err(|error| format!("{name}: {error}"))?;
 
-    let client = bonfire_web::builder()
-        .and_then(|builder| bonfire_web::build(builder.tls_backend_preconfigured(tls)));
+    let client = bonfire_web::builder().and_then(|builder| {
+        bonfire_web::build(
+            builder
+                .tls_backend_preconfigured(tls)
+                .read_timeout(silence_max),
+        )
+    });
     client.map_err(|error: WebError| error.to_string())
 }

@@ -1,13 +1,13 @@
-//! The login at an MLflow server, from the variables of MLflow's own client. Users also put the
-//! token of a fleet into these variables, to log to that fleet. Such a token must reach no other
+//! The login at an MLflow server, from the variables and the file of MLflow's own client. Users
+//! also put the token of a fleet there, to log to that fleet. Such a token must reach no other
 //! server.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bonfire_domain::model::secrets::token::{candidates, has_checksum};
+use bonfire_proto::Token;
+use bonfire_web::ini::ini_section;
 use bonfire_web::{Url, variable};
-
-use crate::Token;
 
 const URI: &str = "MLFLOW_TRACKING_URI";
 const USERNAME: &str = "MLFLOW_TRACKING_USERNAME";
@@ -41,7 +41,19 @@ enum MeantFor {
 impl MlflowLogin {
     /// The login for the server at `address`.
     pub fn from_environment(address: &str) -> MlflowLogin {
-        MlflowLogin::new(address, variable)
+        let path = variable("HOME").map(|home| format!("{home}/.mlflow/credentials"));
+        let text = path.and_then(|path| std::fs::read_to_string(path).ok());
+        let file = text
+            .and_then(|text| ini_section(&text, "mlflow"))
+            .unwrap_or_default();
+        // Python's reader takes `%%` for `%`.
+        let in_file = |name: &str| {
+            let value = file.get(&name.to_ascii_lowercase())?;
+            [USERNAME, PASSWORD]
+                .contains(&name)
+                .then(|| value.replace("%%", "%"))
+        };
+        MlflowLogin::new(address, |name| variable(name).or_else(|| in_file(name)))
     }
 
     fn new(address: &str, variable: impl Fn(&str) -> Option<String>) -> MlflowLogin {
