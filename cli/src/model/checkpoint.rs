@@ -6,7 +6,7 @@ use bonfire_domain::cluster::DROPPED;
 use bonfire_domain::model::checkpoint::CheckpointManifest;
 use bonfire_domain::view::{CheckpointDocument, EARLIER_SUFFIX};
 use bonfire_proto::wire::DeleteCheckpoint;
-use bonfire_serving::model::checkpoint_data::{self, manifest, metrics};
+use bonfire_serving::model::checkpoint_data::{self, manifest};
 use serde_json::json;
 
 use crate::args::{CheckpointCommand, Global};
@@ -105,7 +105,7 @@ fn describe(
                 ),
             ));
         }
-        for (key, value) in metrics(manifest) {
+        for (key, value) in manifest.evaluation() {
             let key = with_class(key, positive);
             facts.push(("metric", format!("{key} {}", text::number(*value))));
         }

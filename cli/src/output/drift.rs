@@ -84,9 +84,7 @@ fn verdict(column: &Change) -> String {
     let verdict = match column.psi {
         None if column.has_values => "too few rows",
         None => "no values",
-        Some(psi) if psi < 0.1 => "stable",
-        Some(psi) if psi < 0.2 => "slightly changed",
-        Some(_) => "changed",
+        Some(psi) => bonfire_domain::drift::verdict(psi),
     };
     let mut out = column.note.as_deref().unwrap_or(verdict).to_owned();
     if let Some(example) = &column.example

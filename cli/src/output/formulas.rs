@@ -4,6 +4,7 @@ use std::path::Path;
 
 use bonfire_client::text;
 use bonfire_data::{Cell, Table};
+use bonfire_domain::cells::is_formula;
 
 /// Counts the formulas in the blocks of one file, and may escape them.
 pub struct Formulas {
@@ -80,32 +81,4 @@ impl Formulas {
             ));
         }
     }
-}
-
-fn is_formula(text: &str) -> bool {
-    // Spreadsheets skip a tab or a line break here.
-    let text = text.trim_start_matches(char::is_control);
-    // A program is called as `name|arguments!cell`.
-    let calls_program = || {
-        text.split_once('|')
-            .is_some_and(|(_, rest)| rest.contains('!'))
-    };
-    text.starts_with('=')
-        || (text.starts_with(['+', '-', '@']) && (calls_function(text) || calls_program()))
-}
-
-fn calls_function(text: &str) -> bool {
-    let has_quotes = text.contains('"');
-    text.match_indices('(').any(|(at, _)| {
-        let before = text[..at].trim_end();
-        let name = before
-            .rsplit(|c: char| !c.is_alphanumeric() && c != '.' && c != '_')
-            .next()
-            .unwrap_or_default();
-        // With a space before the bracket, it is usually prose, as in `@ann (admin)`.
-        let is_call = before.len() == at
-            || has_quotes
-            || name.chars().filter(|c| c.is_uppercase()).count() > 1;
-        is_call && name.contains(char::is_alphabetic)
-    })
 }

@@ -85,7 +85,7 @@ impl Display {
                     // An edit may have changed the limit, and repeats come on top of it.
                     bar.set_length(limit.max(progress.counts.values().sum()).into());
                 }
-                bar.set_position(u64::from(progress.done()));
+                bar.set_position(u64::from(progress.done));
                 bar.set_message(progress.pace());
                 trials.set_message(table(progress));
             }

@@ -2,7 +2,7 @@
 
 use bonfire_domain::admission::user_limits::UserLimits;
 
-use super::permissions::Principal;
+use super::permissions::{Group, Principal};
 
 /// Who has made a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,6 +12,19 @@ pub(crate) struct Caller {
     pub(crate) principal: Principal,
     /// Set for a token with the role `submitter`, and for the trials of that submitter's sweeps.
     pub(crate) submitter: Option<Submitter>,
+}
+
+impl Caller {
+    /// See [`user`].
+    pub(crate) fn user(&self) -> Option<&str> {
+        let is_token = matches!(self.principal, Principal::Token(_));
+        self.name.as_deref().filter(|_| is_token)
+    }
+
+    /// Whether this caller may change a sweep or a run of this owner.
+    pub(crate) fn may_change(&self, owner: Option<&str>) -> bool {
+        self.principal.may(Group::Change) && self.submitter.iter().all(|who| who.is(owner))
+    }
 }
 
 /// A user who may only change their own work.
@@ -55,11 +68,7 @@ pub(crate) fn caller() -> Option<String> {
 /// The user who owns the work that the current request creates. Unlike [`caller`], this is never
 /// the name of a worker that forwards the request.
 pub(crate) fn user() -> Option<String> {
-    let caller = current()?;
-    match caller.principal {
-        Principal::Token(_) => caller.name,
-        _ => None,
-    }
+    current()?.user().map(str::to_owned)
 }
 
 /// The submitter for whom the current request is made, if there is one. Like [`caller`], this

@@ -58,6 +58,8 @@ pub(crate) enum AuthError {
         "missing or unknown token (it may have expired, or been revoked or replaced): send `Authorization: Bearer TOKEN`, with the token in the coordinator's data directory or one from `bonfire token create`"
     )]
     InvalidToken,
+    #[error("{0}: ask the owner of the fleet for a new one")]
+    EndedToken(String),
     /// The text says what is not allowed, and what the user can do instead.
     #[error("{0}")]
     Forbidden(String),
@@ -95,12 +97,10 @@ pub(crate) fn bearer_secret(headers: &HeaderMap) -> Option<&[u8]> {
     token.split(|byte| *byte == b'.').next()
 }
 
-/// The file key in the query of a request. It counts only for files under `/show`.
-fn file_key(uri: &Uri) -> Option<&str> {
-    if !uri.path().starts_with("/show/") {
-        return None;
-    }
-    uri.query()?.strip_prefix("key=")
+/// To whom the file key in the query of a request belongs.
+fn key_holder(tokens: &Tokens, uri: &Uri) -> Option<TokenHolder> {
+    let key = uri.query()?.strip_prefix("key=")?;
+    file_keys::holder(tokens, key, file_keys::scope(uri.path())?, system_time())
 }
 
 /// Authenticates a request by its token or its file key, and returns the caller. Cookies never
@@ -108,12 +108,15 @@ fn file_key(uri: &Uri) -> Option<&str> {
 fn authenticate(rules: &AuthRules, headers: &HeaderMap, uri: &Uri) -> Result<Caller, AuthError> {
     let holder = match bearer_secret(headers) {
         Some(secret) => rules.tokens.find(secret),
-        None => file_key(uri).and_then(|key| file_keys::holder(&rules.tokens, key, system_time())),
+        None => key_holder(&rules.tokens, uri),
     };
     let (name, principal) = match holder {
         Some(TokenHolder::Fleet) => (None, Principal::Owner),
         Some(TokenHolder::Named(name, role)) => (Some(name), Principal::Token(role)),
-        None => return Err(AuthError::InvalidToken),
+        None => {
+            let ended = bearer_secret(headers).and_then(|secret| rules.tokens.why_ended(secret));
+            return Err(ended.map_or(AuthError::InvalidToken, AuthError::EndedToken));
+        }
     };
 
     let submitter = name.as_ref().and_then(|name| rules.tokens.submitter(name));
@@ -216,7 +219,7 @@ impl AuthError {
     pub(crate) fn response(&self, is_mlflow: bool) -> Response {
         let text = format!("{self}\n");
         let (status, code) = match self {
-            AuthError::InvalidToken => {
+            AuthError::InvalidToken | AuthError::EndedToken(_) => {
                 let bearer = [(header::WWW_AUTHENTICATE, "Bearer")];
                 return (StatusCode::UNAUTHORIZED, bearer, text).into_response();
             }
@@ -246,7 +249,7 @@ impl AuthError {
     fn grpc_response(&self) -> Response {
         let text = self.to_string();
         let status = match self {
-            AuthError::InvalidToken => Status::unauthenticated(text),
+            AuthError::InvalidToken | AuthError::EndedToken(_) => Status::unauthenticated(text),
             AuthError::Forbidden(_) => Status::permission_denied(text),
             AuthError::Unknown(_) => Status::unimplemented(text),
             AuthError::App(_) => Status::unavailable(text),

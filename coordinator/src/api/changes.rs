@@ -167,6 +167,7 @@ async fn propose_steps(
             dataset,
             stored_spec,
             held_trials,
+            was_paused_by_name,
         } = plan_next(context, id, steps[*steps_done..].to_vec()).await?;
         if !is_admitted {
             changed.warnings.clear();
@@ -210,9 +211,11 @@ async fn propose_steps(
         }
 
         let is_edit = matches!(step, ChangeStep::Edit(_));
+        // The audit log says who has paused a sweep. So once it has names, it needs each pause.
+        let is_shared_pause = was_paused_by_name && *step == ChangeStep::Sweep(SweepAction::Pause);
         let proposed = match plan.command {
-            // Unlike other actions, an edit records its author even if the token has no name.
-            Some(command) if is_edit => {
+            // Unlike other actions, these record their author even if the token has no name.
+            Some(command) if is_edit || is_shared_pause => {
                 let who = caller().unwrap_or_else(|| "the fleet's owner".to_owned());
                 let command = Box::new(command);
                 context.app.propose(Command::By { who, command }).await
@@ -261,6 +264,8 @@ struct NextPlan {
     stored_spec: Arc<Spec>,
     /// The names of the trials in place that the next step must leave paused (I24).
     held_trials: Vec<String>,
+    /// Whether a user with a name has paused the sweep before.
+    was_paused_by_name: bool,
 }
 
 /// Plans the remaining steps.
@@ -282,6 +287,10 @@ async fn plan_next(
     let at = context.clock.wall();
     let stored_spec = Arc::clone(&sweep.spec);
 
+    let was_paused_by_name = cluster
+        .audit_log(id)
+        .iter()
+        .any(|entry| entry.what == "paused");
     let is_resume = steps.first() == Some(&ChangeStep::Sweep(SweepAction::Resume));
     let mut held_trials = Vec::new();
     if is_resume && caller().as_deref() != sweep.owner() {
@@ -296,6 +305,7 @@ async fn plan_next(
         dataset,
         stored_spec,
         held_trials,
+        was_paused_by_name,
     })
 }
 

@@ -32,7 +32,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
-use crate::access::caller::{Submitter, submitter, user};
+use crate::access::caller::{self, Caller};
 use crate::api::context::Context;
 use crate::api::owners::usable_name;
 use crate::app::AppError;
@@ -163,20 +163,12 @@ async fn create_document(context: &Context, request: Request) -> Result<Document
 
             let wall = context.clock.wall();
             // The caller is known only in the task of the request, not on the blocking thread.
-            let user = user();
-            let submitter = submitter();
+            let caller = caller::current();
             on_blocking_thread(move || {
                 let revision = cluster.applied().0;
-                create_from_state(
-                    &cluster,
-                    request,
-                    wall,
-                    &waiting_reasons,
-                    mlflow,
-                    user,
-                    submitter,
-                )
-                .map(|json| Document { json, revision })
+                let caller = caller.as_ref();
+                create_from_state(&cluster, request, wall, &waiting_reasons, mlflow, caller)
+                    .map(|json| Document { json, revision })
             })
             .await
         }
@@ -203,13 +195,17 @@ fn create_from_state(
     wall: WallMs,
     waiting_reasons: &WaitingReasons,
     mlflow: Option<MlflowDocument>,
-    user: Option<String>,
-    submitter: Option<Submitter>,
+    caller: Option<&Caller>,
 ) -> Result<Bytes, DocumentError> {
+    let user = caller.and_then(Caller::user);
+    let submitter = caller.and_then(|caller| caller.submitter.as_ref());
     let row = |sweep: &Sweep| {
         let mut row = view::sweep_row(sweep, wall);
         waiting_reasons.add(sweep.id, &mut row.reason, &mut row.loading, &mut row.step);
         waiting_reasons.add_epochs(sweep.id, &mut row.running);
+        if caller.is_some_and(|caller| caller.may_change(sweep.owner())) {
+            row.actions = view::sweep_controls(sweep, sweep.owner() == user);
+        }
         row
     };
 
@@ -218,7 +214,7 @@ fn create_from_state(
     match request {
         Request::Sweeps => encode(&cluster.sweeps().map(row).collect::<Vec<_>>()),
         Request::OwnSweeps => {
-            let own = cluster.sweeps().filter(|s| s.owner() == user.as_deref());
+            let own = cluster.sweeps().filter(|s| s.owner() == user);
             encode(&own.map(row).collect::<Vec<_>>())
         }
         Request::Sweep(name) | Request::SweepSample(name) => {
@@ -306,6 +302,10 @@ fn create_from_state(
         Request::DatasetSweeps(text) => {
             let (name, _) = dataset(cluster, &text)?;
             encode(&curves::sweeps_of_dataset(cluster, &name))
+        }
+        Request::DatasetVersions(text) => {
+            let (name, _) = dataset(cluster, &text)?;
+            encode(&view::versions(cluster, &name))
         }
         Request::SweepMetrics(_)
         | Request::SweepPoints(_)

@@ -37,6 +37,7 @@ pub(super) fn admit(
         | Write::StageRun { id: run, .. }
         | Write::Log { run, .. }
         | Write::RemoveTag { run, .. }
+        | Write::ReplaceTag { run, .. }
         | Write::Link { run, .. }
         | Write::Logged(LoggedWrite::Record { run, .. }) => Some(Owned::Run(run.clone())),
         Write::UpdateLoggedModel { id, .. }

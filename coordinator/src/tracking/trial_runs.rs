@@ -262,6 +262,10 @@ pub(crate) fn trial_run(
         owner: sweep.owner().map(str::to_owned),
         trial: label,
         tags: tags.into_iter().filter_map(tag).collect(),
+        sweep_tags: (sweep.spec.tracking.tags.iter())
+            .filter(|(key, _)| !key.starts_with("bonfire.") && !key.starts_with("mlflow."))
+            .filter_map(|(key, value)| tag((key, Some(value.clone()))))
+            .collect(),
         status: match trial.state {
             TrialState::Pending | TrialState::Paused => "SCHEDULED",
             TrialState::Running => "RUNNING",

@@ -298,18 +298,7 @@ pub(crate) fn is_inexact(n: i128) -> bool {
     (n as f64) as i128 != n
 }
 
-/// The shortest text that parses as `x`: `5` rather than `5.0`, `1e-8` for numbers below 1e-4,
-/// `1e16` from 1e16 on.
-pub(crate) fn text(x: f64) -> String {
-    let size = x.abs();
-    if x == 0.0 {
-        "0".to_owned()
-    } else if (1e-4..1e16).contains(&size) || !x.is_finite() {
-        format!("{x}")
-    } else {
-        format!("{x:e}")
-    }
-}
+pub(crate) use bonfire_spec::cells::number_text as text;
 
 #[cfg(test)]
 mod tests {

@@ -12,20 +12,15 @@ use crate::arrow::array::{
     new_null_array,
 };
 use crate::arrow::datatypes::DataType;
-use bonfire_spec::spec::value_json;
+use bonfire_spec::cells::text;
 
 use crate::error::DataError;
-use crate::number;
 
 pub use self::dates::{DatePrecision, date_columns};
 pub use self::read::read_table;
 pub(crate) use self::read::{cells, cells_of, json_cell};
 pub use self::stream::TableWriter;
-/// One value of a table. Lists contain only numbers, such as the values of a metric over time.
-pub use bonfire_spec::search::Value as Cell;
-
-/// Columns by name, all of the same length.
-pub type Table = Vec<(String, Vec<Cell>)>;
+pub use bonfire_spec::cells::{Cell, Table};
 
 /// The format of a written table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,17 +61,6 @@ pub fn write_table(
 fn extension(path: &Path) -> String {
     let extension = path.extension().and_then(|e| e.to_str());
     extension.unwrap_or_default().to_ascii_lowercase()
-}
-
-fn text(cell: &Cell) -> String {
-    match cell {
-        Cell::Null => String::new(),
-        Cell::Int(i) => i.to_string(),
-        Cell::Real(x) => number::text(*x),
-        Cell::Text(s) => s.clone(),
-        Cell::Bool(b) => b.to_string(),
-        Cell::List(_) => value_json(cell).to_string(),
-    }
 }
 
 /// Converts cells to the narrowest type that fits all of them, and is not narrower than `known`.

@@ -15,8 +15,8 @@ pub mod view;
 
 pub use bonfire_search as search;
 pub use bonfire_spec::{
-    batch, classes, dataset, description, draft, drift, glob, id, json, meaning, network, numerics,
-    scoring, spec, text, validate,
+    batch, cells, classes, dataset, description, draft, drift, glob, id, json, meaning, network,
+    numerics, scoring, spec, text, validate,
 };
 pub use cluster::Cluster;
 pub use id::{

@@ -7,7 +7,9 @@ mod attempts;
 mod best;
 pub mod comparison;
 mod confirmation;
+mod controls;
 mod datasets;
+mod description;
 mod external;
 pub mod figures;
 mod fleet;
@@ -34,6 +36,7 @@ mod step_runs;
 mod steps;
 mod suggestions;
 mod trial;
+pub mod trial_table;
 mod warnings;
 mod weights;
 
@@ -57,7 +60,9 @@ pub use artifacts::{ArtifactDocument, artifacts_of, links_of};
 pub use attempts::AttemptDocument;
 pub use best::{BestDocument, MeanDocument, best, exclusion_text};
 pub use confirmation::{CandidateDocument, ConfirmationDocument};
-pub use datasets::{DatasetDocument, TreeDocument, dataset, datasets};
+pub use controls::{SweepControl, sweep_controls};
+pub use datasets::{DatasetDocument, TreeDocument, VersionDocument, dataset, datasets, versions};
+pub use description::describe;
 pub use external::{AskDocument, TellDocument, ask_document};
 pub use fleet::{
     FleetDocument, NodeDocument, WorkerDocument, absent_workers, cordoned_workers, lost_workers,
@@ -123,6 +128,9 @@ pub struct SweepDocument {
     /// `limit.trials`, if it is set.
     #[serde(default)]
     pub limit: Option<u32>,
+    /// See [`SweepRow::done`].
+    #[serde(default)]
+    pub done: u32,
     pub started: String,
     pub seconds: f64,
     /// Digest of the spec with its overrides, by which `run --resume` finds the sweep.
@@ -209,6 +217,16 @@ pub struct SweepRow {
     /// The forks and repeats, which come on top of `limit`.
     #[serde(default)]
     pub added: u32,
+    /// The trials that have ended, and those that wait at a rung, since most of these never
+    /// continue.
+    #[serde(default)]
+    pub done: u32,
+    /// `limit` and `added`. `None` without a limit, and for the servers of a deployment.
+    #[serde(default)]
+    pub planned: Option<u32>,
+    /// What the reader may do with the sweep now. Set by the coordinator.
+    #[serde(default)]
+    pub actions: Vec<SweepControl>,
     /// Whether external clients run the trials.
     #[serde(default)]
     pub external: bool,
@@ -280,6 +298,15 @@ fn trials_max(sweep: &Sweep) -> Option<u32> {
     }
 }
 
+fn done(sweep: &Sweep) -> u32 {
+    let counts = sweep.counts();
+    let ended = counts.iter().filter(|(state, _)| state.is_terminal());
+    let at_rungs = sweep
+        .live()
+        .filter(|trial| trial.state == TrialState::Paused && trial.epochs() >= trial.target_epoch);
+    ended.map(|(_, count)| *count).sum::<u32>() + at_rungs.count() as u32
+}
+
 fn rungs(sweep: &Sweep) -> Vec<RungDocument> {
     if !sweep.spec.has_planned_length() {
         return Vec::new();
@@ -319,7 +346,7 @@ pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocume
         waiting: sweep.waits_for_workers(),
         sweep: sweep.name.clone(),
         state: SweepStatus::from(&sweep.state),
-        reason: sweep.reason.clone(),
+        reason: controls::reason(sweep),
         loading: Vec::new(), // only the leader knows
         step: None,          // needs the other sweeps
         objective: objective(sweep, &sweep.spec.objective),
@@ -339,6 +366,7 @@ pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocume
         trials: trial_rows(sweep),
         space: Some(space::of(cluster, sweep)),
         limit: trials_max(sweep),
+        done: done(sweep),
         started: time_text(sweep.started),
         seconds: seconds(sweep, wall),
         spec_digest: spec_digest(sweep),
@@ -370,12 +398,13 @@ fn source(source: &EarlierSweep) -> SourceDocument {
 
 /// A sweep without its trials.
 pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
+    let added = sweep.next.saturating_sub(sweep.sampled);
     SweepRow {
         owner: sweep.owner().map(str::to_owned),
         waiting: sweep.waits_for_workers(),
         sweep: sweep.name.clone(),
         state: SweepStatus::from(&sweep.state),
-        reason: sweep.reason.clone(),
+        reason: controls::reason(sweep),
         loading: Vec::new(), // only the leader knows
         step: None,          // needs the other sweeps
         objective: objective(sweep, &sweep.spec.objective),
@@ -387,7 +416,12 @@ pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
             .collect(),
         trials: sweep.next,
         limit: trials_max(sweep),
-        added: sweep.next.saturating_sub(sweep.sampled),
+        added,
+        done: done(sweep),
+        planned: trials_max(sweep)
+            .filter(|_| !sweep.spec.kind().is_internal())
+            .map(|limit| limit.saturating_add(added)),
+        actions: Vec::new(),
         external: sweep.spec.is_external(),
         started: time_text(sweep.started),
         seconds: seconds(sweep, wall),
@@ -398,11 +432,7 @@ pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
         warnings: warnings::reported(sweep),
         running: running(sweep),
         averages: sweep.spec.is_mean_over_instances(),
-        personal: sweep
-            .spec
-            .program
-            .iter()
-            .any(|program| program.here.is_some() || program.account.is_some() || program.console),
+        personal: controls::is_personal(sweep),
         command: job_command(&sweep.spec),
     }
 }

@@ -51,7 +51,9 @@ pub use rollout::{
     Check, CheckKind, Counts, FailedRequest, Rollout, RolloutState, RolloutWrite, rollout,
 };
 pub use schema::{open, open_reader};
-pub use search::lists::{ExperimentRow, Keys, RunList, RunRow, experiment_rows, keys, run_list};
+pub use search::lists::{
+    ExperimentRow, Keys, RunList, RunRow, experiment_rows, keys, run_list, run_row,
+};
 pub use search::{
     DatasetFilter, LifecycleStage, Search, experiments, logged_models, models, runs, versions,
 };

@@ -1,7 +1,7 @@
 //! Compares the data that models get in production with their training data.
 
 use bonfire_spec::classes::ClassCounts;
-use bonfire_spec::drift::{BaselineColumn, BinCounts, Bins, Drift, PREDICTIONS};
+use bonfire_spec::drift::{BaselineColumn, BinCounts, Bins, Drift, PREDICTIONS, verdict};
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
@@ -89,6 +89,9 @@ pub struct ColumnDrift {
     /// `None` if there were too few values.
     #[serde(flatten)]
     pub drift: Option<Drift>,
+    /// `drift` in words.
+    #[serde(default)]
+    pub verdict: Option<String>,
     /// Share of rows without a value in the training data.
     pub missing_before: f64,
     /// Share of rows without a value in production.
@@ -139,8 +142,10 @@ impl MonitorReport {
 fn compare(baseline: BaselineColumn, counts: &BinCounts) -> ColumnDrift {
     let share = |count: u64, all: u64| count as f64 / all.max(1) as f64;
     let with_value: u64 = counts.counts.iter().sum();
+    let drift = baseline.drift(counts);
     ColumnDrift {
-        drift: baseline.drift(counts),
+        drift,
+        verdict: drift.map(|drift| verdict(drift.psi).to_owned()),
         rows: counts.rows,
         missing_before: baseline.missing,
         missing: share(counts.missing, counts.rows),

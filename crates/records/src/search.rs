@@ -80,9 +80,9 @@ struct Query {
     parameters: Vec<SqlValue>,
     /// As in [`Search::datasets`].
     datasets: Vec<DatasetFilter>,
-    /// Whether parameters can be compared and sorted as numbers. For MLflow's server, they are
-    /// always texts.
-    has_numeric_parameters: bool,
+    /// For the pages, parameters can be compared and sorted as numbers, and a status in lower case
+    /// means the state that they show. MLflow's server does neither.
+    is_for_pages: bool,
 }
 
 impl Query {
@@ -92,7 +92,7 @@ impl Query {
             conditions: Vec::new(),
             parameters: Vec::new(),
             datasets: Vec::new(),
-            has_numeric_parameters: false,
+            is_for_pages: false,
         }
     }
 
@@ -195,8 +195,11 @@ impl Query {
         }
 
         if field.entity == Entity::Attribute {
-            let (column, is_number) = self.attribute(&field.key)?;
             let name = field.key.to_lowercase();
+            let is_lower_case = matches!(&value, Value::Text(text) if *text != text.to_uppercase());
+            let means_state = self.is_for_pages && name == "status" && is_lower_case;
+            let (column, is_number) =
+                self.attribute(if means_state { "state" } else { &field.key })?;
             if matches!(value, Value::List(_)) && !self.table.in_attributes.contains(&name.as_str())
             {
                 return Err(invalid(format!(
@@ -262,7 +265,7 @@ impl Query {
     }
 
     fn is_numeric_parameter(&self, field: &Field) -> bool {
-        self.has_numeric_parameters && field.entity == Entity::Parameter
+        self.is_for_pages && field.entity == Entity::Parameter
     }
 
     /// Runs that use a dataset.

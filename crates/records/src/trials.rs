@@ -29,6 +29,9 @@ pub struct TrialRun {
     pub parameters: Vec<Pair>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<Pair>,
+    /// `tracking.tags`. They do not replace a tag that the run has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sweep_tags: Vec<Pair>,
     /// The last value of each metric.
     pub metrics: Vec<Metric>,
 }
@@ -53,6 +56,8 @@ pub(crate) fn put(
     let mut runs = connection.prepare_cached(sql)?;
     let sql = "INSERT OR REPLACE INTO run_tags VALUES (?1, ?2, ?3)";
     let mut tags = connection.prepare_cached(sql)?;
+    let sql = "INSERT OR IGNORE INTO run_tags VALUES (?1, ?2, ?3)";
+    let mut new_tags = connection.prepare_cached(sql)?;
     let sql = "INSERT OR REPLACE INTO parameters VALUES (?1, ?2, ?3)";
     let mut parameters = connection.prepare_cached(sql)?;
 
@@ -86,6 +91,10 @@ pub(crate) fn put(
 
         for Pair { key, value } in &trial.tags {
             tags.execute((number, key, value))?;
+        }
+
+        for Pair { key, value } in &trial.sweep_tags {
+            new_tags.execute((number, key, value))?;
         }
 
         for Pair { key, value } in &trial.parameters {

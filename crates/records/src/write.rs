@@ -85,6 +85,12 @@ pub enum Write {
         run: String,
         key: String,
     },
+    /// Sets a tag only if it still has the value `old`. A tag that is not set counts as empty.
+    ReplaceTag {
+        run: String,
+        old: String,
+        tag: Pair,
+    },
     /// Datasets and models of a run, as names and JSON.
     Link {
         run: String,
@@ -277,6 +283,18 @@ fn apply(connection: &Connection, write: Write) -> Result<WriteResult, RunsError
             if connection.execute(sql, (number, &key))? == 0 {
                 return Err(crate::error::not_found(format!("the run has no tag {key}")));
             }
+        }
+        Write::ReplaceTag { run, old, tag } => {
+            let (_, number) = find_active(connection, &run)?;
+            let sql = "SELECT value FROM run_tags WHERE owner = ?1 AND key = ?2";
+            let current = read::query_one(connection, sql, (number, &tag.key), |row| row.get(0))?;
+            let current: String = current.unwrap_or_default();
+            if current != old && current != tag.value {
+                return Err(exists(
+                    "somebody else has changed this text since you opened it, so yours is not saved",
+                ));
+            }
+            tag_run(connection, number, &[tag])?;
         }
         Write::Link {
             run,

@@ -152,7 +152,7 @@ fn lists_count_runs_group_children_and_compare_parameters_as_numbers() {
     }
 
     let list = |hides_children, search: &Search| {
-        let found = run_list(&base.db, Some(0), hides_children, search).unwrap();
+        let found = run_list(&base.db, Some(0), hides_children, search, 0).unwrap();
         let row = |row: &RunRow| format!("{}{}", row.run.info.run_id, row.children);
         let rows: Vec<String> = found.runs.iter().map(row).collect();
         format!("{}: {}", found.total, rows.join(" "))

@@ -8,7 +8,6 @@ pub mod networks;
 pub mod origin;
 pub mod portable;
 pub mod rollout;
-mod statistics;
 pub mod threshold;
 pub mod trained;
 pub mod versions;

@@ -1,7 +1,7 @@
 //! The description of a trained model: the contract between training, export and serving.
 //! `model.json` is its serialisation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -148,6 +148,28 @@ pub struct ThresholdScores {
 }
 
 impl ModelDescription {
+    /// Keeps only the statistics that monitoring needs: those of the model's inputs and its label.
+    /// They contain values of the training data, and go wherever the model goes. Stored
+    /// descriptions may have others, so this also applies to each one that is read.
+    pub fn keep_used_statistics(&mut self) {
+        // A program names its columns only when a server starts it, and is not exported.
+        if self.model_kind().is_none() {
+            return;
+        }
+
+        let used: BTreeSet<&str> = self
+            .preprocessing
+            .iter()
+            // Short texts are stored as categories. That new ones differ from them is no drift.
+            .filter(|encoding| encoding.embedded().is_none())
+            .map(Encoding::column)
+            .chain(self.spec["data"]["label"].as_str())
+            .collect();
+        if let Some(statistics) = &mut self.statistics {
+            statistics.retain(|column| used.contains(column.name.as_str()));
+        }
+    }
+
     /// Empty for models of versions without statistics.
     pub fn statistics(&self) -> &[BaselineColumn] {
         self.statistics.as_deref().unwrap_or_default()

@@ -68,6 +68,15 @@ pub struct Drift {
     pub distance: f64,
 }
 
+/// The usual interpretation of a population stability index.
+pub fn verdict(psi: f64) -> &'static str {
+    match psi {
+        ..0.1 => "stable",
+        ..0.2 => "slightly changed",
+        _ => "changed",
+    }
+}
+
 impl BaselineColumn {
     /// `None` for texts, images, and columns without values or distribution.
     pub fn of(column: &Column, rows: u64) -> Option<BaselineColumn> {

@@ -4,6 +4,7 @@
 //! variables, random numbers or a `HashMap`.
 
 pub mod batch;
+pub mod cells;
 pub mod classes;
 pub mod dataset;
 pub mod dates;

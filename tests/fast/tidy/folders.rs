@@ -30,7 +30,7 @@ const ORDERS: &[(&str, &str)] = &[
 /// Modules of lower crates that the root of a crate exports again. All its folders may use them.
 const FROM_BELOW: (&str, &str) = (
     "crates/domain/src/",
-    "classes dataset glob id meaning network numerics scoring search spec text validate",
+    "cells classes dataset description drift glob id meaning network numerics scoring search spec text validate",
 );
 
 /// What `crate::*` and `use crate as other` are called, which would hide later modules.

@@ -53,10 +53,6 @@ const ALLOWED: &[(&str, &str)] = &[
         "rows that it has just predicted",
     ),
     (
-        "crates/serving/src/model/statistics.rs",
-        "the label in the spec in model.json",
-    ),
-    (
         "crates/serving/src/model/trained.rs",
         "the spec in model.json",
     ),

@@ -6,8 +6,8 @@ use bonfire_data::{Cell, Table};
 use bonfire_domain::view::comparison::{ComparedRow, ComparisonDocument, MetricResult, TextTable};
 
 use crate::output::drift::escape;
-use crate::sweep::export::cell;
 use crate::sweep::plot::{Chart, ChartLine};
+use bonfire_domain::view::trial_table::cell;
 
 const STYLE: &str = "body { font: 15px system-ui, sans-serif; max-width: 75rem; margin: 2rem auto; padding: 0 1rem } \
     table { border-collapse: collapse } div { overflow-x: auto; margin: 1.5rem 0 } svg { max-width: 100%; height: auto } \

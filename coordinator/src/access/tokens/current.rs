@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use bonfire_domain::admission::user_limits::UserLimits;
+use bonfire_domain::view::time_text;
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::Token;
 use subtle::ConstantTimeEq;
@@ -156,6 +157,19 @@ impl Tokens {
             self.update(system_time());
             find()
         })
+    }
+
+    /// Why a named token with this secret is no longer valid, if there is one.
+    pub(crate) fn why_ended(&self, secret: &[u8]) -> Option<String> {
+        let files = self.0.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let digest = Digest::of(secret);
+        let token = files.named.iter().find(|token| token.digest == digest)?;
+        let (what, at) = match token.revoked {
+            Some(at) => ("was revoked", at),
+            None => ("has expired", token.expires?),
+        };
+        let name = &token.name;
+        Some(format!("the token {name} {what} ({})", time_text(at)))
     }
 
     /// The holder of the valid token whose secret has a digest that `is_match` accepts.

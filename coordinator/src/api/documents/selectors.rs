@@ -54,6 +54,7 @@ pub(super) async fn resolve(
         | Request::Dataset(_)
         | Request::DatasetManifest(_)
         | Request::DatasetSweeps(_)
+        | Request::DatasetVersions(_)
         | Request::UsableName(_)
         | Request::Fleet
         | Request::Queue

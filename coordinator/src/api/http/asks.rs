@@ -1,4 +1,4 @@
-//! `POST /v1/sweeps/NAME/ask`, `/edit`, `/pause`, `/resume`, `/cancel` and `/send`, and
+//! `POST /v1/sweeps/NAME/ask`, `/edit`, `/pause`, `/resume`, `/retry`, `/cancel` and `/send`, and
 //! `POST /v1/trials/NAME/NUMBER/tell`. Requests and responses are JSON.
 //!
 //! `ask` and `tell` are for external trials, which a client runs by itself.
@@ -53,6 +53,7 @@ fn parse(path: &str) -> Option<Action> {
             let action = match *action {
                 "pause" => SweepAction::Pause,
                 "resume" => SweepAction::Resume,
+                "retry" => SweepAction::Retry { spec: None },
                 "cancel" => SweepAction::Cancel { save: true },
                 _ => return None,
             };

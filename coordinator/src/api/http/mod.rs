@@ -8,6 +8,7 @@ mod comparison;
 mod coordinators;
 mod datasets;
 mod deleted_sweeps;
+mod downloads;
 mod features;
 mod inputs;
 mod mlflow;
@@ -60,6 +61,7 @@ pub(crate) fn routes(store: Option<&Store>) -> Router<Context> {
         .merge(bundles::routes())
         .merge(comparison::routes())
         .merge(coordinators::routes())
+        .merge(downloads::routes())
         .merge(mlflow::routes())
         .merge(outputs::routes())
         .merge(pages::routes())

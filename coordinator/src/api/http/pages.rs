@@ -47,6 +47,7 @@ const FILES: &[(&str, &str)] = &files![
     "plot.js",
     "provenance.js",
     "queue.js",
+    "releases.js",
     "requests.js",
     "run.js",
     "runs.js",
@@ -125,20 +126,23 @@ async fn page_file(Path(path): Path<String>) -> Response {
     page(content_type, *content, version == VERSION.as_str())
 }
 
-/// What the request's token is allowed to do, so that the pages offer only those actions, and its
-/// key for the files under `/show`.
+/// The name and role of the request's token, and its key for the files under `/show`.
 async fn caller(headers: HeaderMap) -> Response {
     let principal = caller::current().map(|who| who.principal);
     let file_key = match principal {
-        Some(Principal::Owner | Principal::Token(_)) => {
-            bearer_secret(&headers).map(|secret| file_keys::create(secret, system_time()))
-        }
+        Some(Principal::Owner | Principal::Token(_)) => bearer_secret(&headers)
+            .map(|secret| file_keys::create(secret, file_keys::SHOW, system_time())),
         // The request of an attempt has the token of its worker, which outlasts the attempt.
         _ => None,
     };
 
+    let role = match &principal {
+        Some(Principal::Token(role)) => json!(role),
+        _ => json!(null),
+    };
     let document = json!({
         "name": caller::user(),
+        "role": role,
         "may_change": principal.is_some_and(|principal| principal.may(Group::Change)),
         "only_own": caller::submitter().is_some(),
         "file_key": file_key,
@@ -169,32 +173,14 @@ async fn show_file(
     State(context): State<Context>,
     Path((digest, name)): Path<(String, String)>,
 ) -> Response {
-    let body = match (Digest::parse(&digest), &context.blobs.store) {
-        (None, _) => None,
-        (Some(digest), Some(store)) => match stored_blobs::whole_body(store, digest).await {
-            Ok(body) => body,
-            Err(fault) => return stored_blobs::fault_response(store, &fault),
-        },
-        (Some(digest), None) => {
-            let stores = [&context.blobs.local, context.runs.files()];
-            let file = stores.iter().find_map(|store| store.file(digest).ok());
-            let stream =
-                |file| ReaderStream::with_capacity(tokio::fs::File::from_std(file), READ_BYTES);
-            file.map(stream).map(Body::from_stream)
-        }
+    let body = match Digest::parse(&digest) {
+        Some(digest) => file_body(&context, digest).await,
+        None => Ok(None),
     };
-
-    let body = match (body, Digest::parse(&digest)) {
-        (None, Some(digest)) => {
-            let packed =
-                super::outputs::packed_file(&context, digest, &http::HeaderMap::new()).await;
-            packed.map(Response::into_body)
-        }
-        (body, _) => body,
-    };
-
-    let Some(body) = body else {
-        return (StatusCode::NOT_FOUND, "there is no such file\n").into_response();
+    let body = match body {
+        Ok(Some(body)) => body,
+        Ok(None) => return (StatusCode::NOT_FOUND, "there is no such file\n").into_response(),
+        Err(response) => return response,
     };
 
     let headers = [
@@ -204,4 +190,23 @@ async fn show_file(
         (header::REFERRER_POLICY, "no-referrer"),
     ];
     (headers, body).into_response()
+}
+
+/// A blob, the artifact of a run, or a packed file.
+pub(super) async fn file_body(context: &Context, digest: Digest) -> Result<Option<Body>, Response> {
+    let whole = if let Some(store) = &context.blobs.store {
+        let found = stored_blobs::whole_body(store, digest).await;
+        found.map_err(|fault| stored_blobs::fault_response(store, &fault))?
+    } else {
+        let stores = [&context.blobs.local, context.runs.files()];
+        let file = stores.iter().find_map(|store| store.file(digest).ok());
+        let stream =
+            |file| ReaderStream::with_capacity(tokio::fs::File::from_std(file), READ_BYTES);
+        file.map(stream).map(Body::from_stream)
+    };
+    if whole.is_some() {
+        return Ok(whole);
+    }
+    let packed = super::outputs::packed_file(context, digest, &HeaderMap::new()).await;
+    Ok(packed.map(Response::into_body))
 }

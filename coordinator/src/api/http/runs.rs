@@ -8,12 +8,14 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use bonfire_proto::bodies::Removed;
 use bonfire_records::{
-    self as runs, ExperimentRow, Keys, LifecycleStage, LoggedFile, RunList, Search, Write,
+    self as runs, ExperimentRow, Keys, LifecycleStage, LoggedFile, OWNER_TAG, RunList, RunRow,
+    Search, Write,
 };
 use http::StatusCode;
 use serde::Deserialize;
 
 use super::{HttpError, deleted_sweeps, document_error, error_response};
+use crate::access::caller;
 use crate::access::permissions::Group;
 use crate::api::auth::require;
 use crate::api::context::Context;
@@ -27,6 +29,7 @@ pub(super) fn routes() -> Router<Context> {
         .route("/v1/experiments", get(experiments))
         .route("/v1/experiments/{id}/keys", get(keys))
         .route("/v1/runs", get(list))
+        .route("/v1/runs/{id}", get(show))
         .route("/v1/runs/{id}/files", get(files_of_run))
         .route("/v1/logged-models/{id}/files", get(files_of_model))
         .route("/v1/curves", get(curves))
@@ -80,10 +83,31 @@ async fn list(
         ..Search::default()
     };
 
+    let now = context.milliseconds();
     let page = context
         .runs
-        .read(move |db| runs::run_list(db, experiment, is_grouped, &search));
-    Ok(Json(page.await?))
+        .read(move |db| runs::run_list(db, experiment, is_grouped, &search, now));
+    let mut page = page.await?;
+    page.runs.iter_mut().for_each(add_permission);
+    Ok(Json(page))
+}
+
+async fn show(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+) -> Result<Json<RunRow>, HttpError> {
+    context.trial_runs.update_for_reading().await?;
+    let now = context.milliseconds();
+    let read = context.runs.read(move |db| runs::run_row(db, &id, now));
+    let mut row = read.await?;
+    add_permission(&mut row);
+    Ok(Json(row))
+}
+
+fn add_permission(row: &mut RunRow) {
+    let owner = row.run.data.tags.iter().find(|tag| tag.key == OWNER_TAG);
+    let owner = owner.map(|tag| tag.value.as_str());
+    row.may_change = caller::current().is_some_and(|caller| caller.may_change(owner));
 }
 
 async fn files_of_run(

@@ -9,7 +9,7 @@ import { modelPage, modelsPage } from "./models.js";
 import { overviewPage, sweepsPage } from "./overview.js";
 import { button, card, code, heading, problem } from "./parts.js";
 import { queuePage } from "./queue.js";
-import { LoggedOut, Missing, storeToken } from "./requests.js";
+import { LoggedOut, Missing, send, storeToken, storedToken } from "./requests.js";
 import { runPage } from "./run.js";
 import { clearSidebar, loadSidebar, sidebar } from "./sidebar.js";
 import { sweepPage } from "./sweep.js";
@@ -20,6 +20,7 @@ import { trialPage } from "./trial.js";
  * - `load()` reads its data, and `loadMore()`, if it has one, what may be shown a moment later.
  * - `title()` and `view()` describe it, from that data and the choices in the address.
  * - `isLive()`, if it has one, says whether the data changes often.
+ * - `state()`, if it has one, is a state that the side bar may show, too.
  */
 const PAGES = [
   [/^\/$/, overviewPage],
@@ -40,12 +41,12 @@ const [LIVE_MS, IDLE_MS, SIDEBAR_MS] = [3000, 30_000, 15_000];
 /** A page that is slow to read waits this many times as long as it took, so that it does not keep the coordinator busy. */
 const PAUSE_FACTOR = 5;
 
-let page, loadError, actionError, timer;
+let page, loadError, actionError, timer, shownState;
 let [isLoaded, isLoading, isOutdated, sidebarTime] = [false, false, false, 0];
 
 async function login(token) {
-  const response = await fetch("/v1/caller", { headers: { authorization: `Bearer ${token}` } });
-  if (!response.ok) throw new Error("This token is unknown. The command bonfire open logs you in.");
+  if (/[^!-~]/.test(token)) throw new Error("A token has no spaces or special characters. Copy it again.");
+  await send("/v1/caller", { token });
   storeToken(token);
   forgetCaller();
 }
@@ -60,7 +61,11 @@ function loginView() {
   return h(
     "div",
     { class: "login" },
-    card("Log in", [h("p", {}, "The command ", code("bonfire open"), " opens this page logged in. Or enter a token:"), form]),
+    card("Log in", [
+      problem(storedToken() && !actionError && `You are logged out: ${loadError.message}`),
+      h("p", {}, "The command ", code("bonfire open"), " opens this page logged in. Or enter a token:"),
+      form,
+    ]),
   );
 }
 
@@ -81,7 +86,7 @@ function notices() {
     "div",
     { class: "notices" },
     problem(isStale && `This page may be out of date. ${loadError.message}`),
-    problem(actionError && [actionError.message, button("Close", dismiss, { class: "small" })]),
+    problem(actionError && [`That did not work: ${actionError.message}`, button("Close", dismiss, { class: "small" })]),
   );
 }
 
@@ -107,11 +112,18 @@ async function update() {
     [isLoaded, loadError] = [true, loadError instanceof LoggedOut ? null : loadError];
     draw();
     if (!isOutdated) await page.loadMore?.();
-    if (Date.now() - sidebarTime > SIDEBAR_MS) [sidebarTime] = [Date.now(), await loadSidebar()];
+    if (Date.now() - sidebarTime > SIDEBAR_MS || page.state?.() !== shownState) {
+      [sidebarTime, shownState] = [Date.now(), page.state?.()];
+      await loadSidebar();
+    }
     loadError = null;
   } catch (error) {
     loadError = error;
-    if (error instanceof LoggedOut) clearSidebar();
+    if (error instanceof LoggedOut) {
+      clearSidebar();
+      forgetCaller();
+      sidebarTime = 0;
+    }
   }
   isLoading = false;
   draw();
@@ -127,7 +139,7 @@ async function run(action) {
   try {
     await action();
   } catch (error) {
-    if (!(error instanceof LoggedOut)) actionError = error;
+    actionError = error;
   }
   update();
 }
@@ -140,10 +152,20 @@ function closeMenu(event) {
   if (event.type === "keydown") menu.firstChild.focus();
 }
 
+/** The parts of a path as texts, or null if one has an invalid escape. */
+function decoded(parts) {
+  try {
+    return parts.map(decodeURIComponent);
+  } catch {
+    return null;
+  }
+}
+
 function findPage() {
   for (const [path, open] of PAGES) {
     const found = path.exec(location.pathname);
-    if (found) return open(...found.slice(1).map(decodeURIComponent));
+    const names = found && decoded(found.slice(1));
+    if (names) return open(...names);
   }
   return { load: () => Promise.reject(new Missing("There is no such page.")) };
 }
@@ -156,6 +178,9 @@ if (token) history.replaceState(null, "", location.pathname + location.search);
 if (mlflowLink) history.replaceState(null, "", mlflowLink[2] ? `/runs/${mlflowLink[2]}` : `/experiments/${mlflowLink[1]}`);
 
 page = findPage();
+// A login link in this tab, or another login in another one: nothing of the former user may stay.
+addEventListener("hashchange", () => /^#(token=|\/experiments)/.test(location.hash) && location.reload());
+addEventListener("storage", () => location.reload());
 addEventListener("redraw", draw);
 addEventListener("reload", update);
 addEventListener("act", (event) => run(event.detail));

@@ -1,4 +1,4 @@
-// What the token of the login may do. The coordinator enforces that; pages only leave out the other actions.
+// Who is logged in. What they may do with a sweep or a run stands in its document.
 
 import { call, escaped } from "./requests.js";
 
@@ -25,8 +25,5 @@ export const fileAddress = ({ digest, name }) => `/show/${digest}/${escaped(name
 
 export const maySubmit = () => Boolean(caller?.may_change);
 
-/** Whether the token may change a sweep or a run of this owner. */
-export const mayChange = (owner) => maySubmit() && (!caller.only_own || owner === caller.name);
-
-/** Without a name, both are the fleet's own token. */
-export const isCaller = (owner) => (owner ?? null) === caller?.name;
+/** The name and the role of the login, or null. */
+export const identity = () => caller && { name: caller.name ?? "the fleet's own token", role: caller.role ?? "all rights" };

@@ -1,12 +1,12 @@
 // Compares runs and trials side by side: their metrics, what differs in their inputs and their code, and their curves.
 
 import { choices, h, reload } from "./dom.js";
-import { byName, count, distinct, duration, number } from "./format.js";
+import { byName, count, distinct, number } from "./format.js";
 import { metricsView } from "./metrics.js";
 import { card, empty, firstOf, heading, link, problem, select, toggle, trialPath, when } from "./parts.js";
 import { GROUPS, codeCard, withProvenance } from "./provenance.js";
 import { address, call, escaped, orNull, quoted } from "./requests.js";
-import { RUN_COLUMNS, chosenIds, curveReader, readRun, readRuns, runName, runSeconds, runState, tickColumn, valueKind } from "./runs.js";
+import { RUN_COLUMNS, chosenIds, curveReader, readRun, readRuns, runDuration, runName, runState, tickColumn, valueKind } from "./runs.js";
 import { byInterest, extent, isSystem, likelyGoal } from "./series.js";
 import { chosenPage, grid, pager } from "./table.js";
 
@@ -67,30 +67,33 @@ function sideBySide(runs) {
     const all = factRows(runs, name);
     const shown = all.filter(([, differs]) => differs || showsEqual);
     const rows = shown.map(([cells, differs]) => row(cells, showsEqual && differs));
-    return all.length > 0 && group(showsEqual ? title : `${title} (${shown.length} of ${all.length} different)`, rows);
+    const view = all.length > 0 && group(showsEqual ? title : `${title} (${shown.length} of ${all.length} different)`, rows);
+    return { view, isFirst: !showsEqual && shown.length > 0 };
   };
+  const groups = Object.entries({ params: "Parameters", ...GROUPS }).map(factGroup);
   const ids = runs.map((run) => run.id);
   const head = (run) => h("th", { key: run.id, scope: "col" }, h("span", { class: "nested" }, tickColumn().show(run), runName(run, ids)));
   const about = [
     ["State", runs.map(runState)],
     ["Started", runs.map((run) => when(run.started))],
-    ["Duration", runs.map((run) => runSeconds(run) !== null && duration(runSeconds(run)))],
+    ["Duration", runs.map(runDuration)],
   ];
   const content = [
     h("thead", {}, h("tr", {}, h("th", { scope: "col" }, "Run"), runs.map(head))),
     h("tbody", {}, about.map(row)),
+    groups.map(({ view, isFirst }) => isFirst && view),
     metrics.length > 0 &&
       group(
         "Metrics",
         metrics.flatMap((key) => kindsOf(key).flatMap((kind) => metricRow(runs, kind, key))).map(row),
       ),
-    Object.entries({ params: "Parameters", ...GROUPS }).map(factGroup),
+    groups.map(({ view, isFirst }) => !isFirst && view),
   ];
   const label = "Runs side by side";
   return [
     h(
       "div",
-      { class: "scroll", role: "region", "aria-label": label, tabindex: 0 },
+      { class: "scroll whole", role: "region", "aria-label": label, tabindex: 0 },
       h("table", { class: "sides", "aria-label": label }, content),
     ),
     more,

@@ -1,6 +1,5 @@
 // The list of experiments, and the page of one: its runs and trials in a table, beside the curves of the ticked ones.
 
-import { mayChange } from "./caller.js";
 import { act, choices, h, redraw, reload } from "./dom.js";
 import { runFilter } from "./filter.js";
 import { byName, count, distinct } from "./format.js";
@@ -68,8 +67,8 @@ function orderText() {
   return `${id.replace(/^(\w+)\.(.+)$/s, "$1.`$2`")} ${isDescending ? "DESC" : "ASC"}`;
 }
 
-/** The metrics of these runs, the most interesting first, and the parameters in which they differ. */
-function defaultColumns(runs, objective) {
+/** The metrics of these runs, the most interesting first, and the parameters in which they differ, the `important` ones first. */
+function defaultColumns(runs, objective, important) {
   const keysOf = (kind) => distinct(runs.flatMap((run) => [...run[kind].keys()]));
   const metrics = byInterest(keysOf("metrics"), objective).filter((key) => key === objective || !isTechnical(key));
   // A parameter that only some kinds of models have is no difference, but a parent is.
@@ -79,8 +78,9 @@ function defaultColumns(runs, objective) {
   const params = differing.filter((key) => !differing.some((other) => other.startsWith(`${key}[`)));
   // If nothing differs, logged runs show their parameters. Trials would show arbitrary settings.
   const logged = distinct(runs.filter((run) => !run.tags.has("bonfire.trial")).flatMap((run) => [...run.params.keys()]));
-  const ids = (kind, keys) => keys.map((key) => `${kind}.${key}`);
-  return [...ids("metrics", metrics), ...ids("params", (params.length > 0 ? params : logged).sort(byName))];
+  const ids = (kind, keys) => keys.slice(0, DEFAULT_COLUMNS[kind]).map((key) => `${kind}.${key}`);
+  const sorted = [...important.filter((key) => params.includes(key)), ...(params.length > 0 ? params : logged).sort(byName)];
+  return [...ids("metrics", metrics), ...ids("params", distinct(sorted))];
 }
 
 function filterForm() {
@@ -153,8 +153,9 @@ function nameColumn(plotted, isGrouped) {
 export function experimentPage(id) {
   let experiment, objective, refusal, comparison;
   let [rows, total, plotted, isGrouped] = [[], 0, null, false];
-  /** The default columns only grow, so that they do not jump when the rows change. */
-  let defaults = [];
+  /** The default columns come from the newest runs, so that they are the same for each filter, order and page. */
+  let [newest, important] = [[], null];
+  const newestSweep = () => newest.find((run) => run.trial)?.tags.get("bonfire.sweep");
   const withCurves = curveReader();
   const menu = columnMenu(`/v1/experiments/${escaped(id)}`);
   const showsDeleted = () => choices.get("deleted") === "1";
@@ -177,10 +178,9 @@ export function experimentPage(id) {
     const page = await readRuns({ ...query, offset: (chosenPage("page") - 1) * PAGE_ROWS });
     if (page.runs.length === 0 && chosenPage("page") > 1) return search({ page: Math.ceil(page.total / PAGE_ROWS) });
     [rows, total, isGrouped] = [await withChildren(page.runs, query), page.total, query.grouped];
-    const sweep = rows.find((run) => run.trial)?.tags.get("bonfire.sweep");
-    if (sweep) objective ??= (await orNull(call(`/v1/sweeps/${escaped(sweep)}/summary`)))?.objective;
-    const found = distinct([...defaults, ...defaultColumns(rows, objective?.metric)]);
-    defaults = Object.entries(DEFAULT_COLUMNS).flatMap(([kind, most]) => found.filter((one) => one.startsWith(kind)).slice(0, most));
+    const isNewest = !filter && !query.deleted && !query.grouped && !choices.get("sort") && chosenPage("page") === 1;
+    if (isNewest || newest.length === 0) newest = isNewest ? rows : (await readRuns({ experiment: id })).runs;
+    if (newestSweep()) objective ??= (await orNull(call(`/v1/sweeps/${escaped(newestSweep())}/summary`)))?.objective;
   }
 
   async function load() {
@@ -201,6 +201,10 @@ export function experimentPage(id) {
   async function loadMore() {
     const ticked = await Promise.all(chosenIds().map((one) => rows.find((run) => run.id === one) ?? orNull(readRun(one))));
     plotted = await withCurves(ticked.length > 0 ? ticked.filter(Boolean) : rows.filter((run) => run.metrics.size > 0).slice(0, PLOTTED));
+    if (important || !objective) return;
+    // The coordinator refuses this for a sweep with few results.
+    const found = await call(`/v1/sweeps/${escaped(newestSweep())}/importance`).catch(() => []);
+    important = found.toSorted((a, b) => b.importance - a.importance).map((one) => one.parameter);
   }
 
   function runsTable(shown) {
@@ -240,13 +244,13 @@ export function experimentPage(id) {
       await Promise.all(ids.map((run_id) => call(`${MLFLOW}/runs/${verb}`, { run_id })));
       choose([]);
     };
-    const isAllowed = (one) => mayChange([...rows, ...(plotted ?? [])].find((run) => run.id === one)?.owner);
+    const isAllowed = (one) => [...rows, ...(plotted ?? [])].find((run) => run.id === one)?.mayChange;
     return ids.length > 0 && ids.every(isAllowed) && button(showsDeleted() ? "Restore" : "Delete", () => act(change));
   }
 
   function view() {
     // The column by which the rows are sorted is always shown.
-    const ids = choices.all("column").length > 0 ? choices.all("column") : defaults;
+    const ids = choices.all("column").length > 0 ? choices.all("column") : defaultColumns(newest.length > 0 ? newest : rows, objective?.metric, important ?? []);
     const shown = distinct([...ids, order().id]).filter((one) => keyColumn(one));
     const sweeps = distinct(rows.filter((run) => run.trial).map((run) => run.tags.get("bonfire.sweep"))).slice(0, 3);
     const amount = h("span", { class: "quiet", role: "status" }, count(total, isGrouped ? "top-level run" : "run"));

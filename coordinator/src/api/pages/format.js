@@ -21,6 +21,9 @@ export function parameter(value) {
   return isNumber ? Number(value) : value;
 }
 
+/** A program's output without the codes for a terminal's colours and cursor. */
+export const plain = (output) => output.replaceAll(/\x1b\[[0-?]*[ -/]*[@-~]/g, "");
+
 export const count = (n, what) => `${n.toLocaleString("en")} ${what}${n === 1 ? "" : "s"}`;
 
 export const percent = (share) => `${(share * 100).toFixed(share >= 0.0005 && share < 0.01 ? 1 : 0)} %`;

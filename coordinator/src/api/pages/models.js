@@ -2,17 +2,14 @@
 
 import { choices, h } from "./dom.js";
 import { fileList } from "./files.js";
-import { count, number, percent, text } from "./format.js";
-import { badge, card, empty, facts, fold, heading, link, modelLink, quiet, sweepLink, tag, tiles, when } from "./parts.js";
+import { count, distinct, number, percent, text } from "./format.js";
+import { badge, card, downloadButton, empty, facts, fold, heading, link, modelLink, quiet, tag, tiles, when } from "./parts.js";
 import { provenanceView, readProvenance } from "./provenance.js";
-import { MLFLOW, address, call, escaped, orNull, quoted, searchAll } from "./requests.js";
+import { deploymentsCard, retrainingsCard, rolloutCard } from "./releases.js";
+import { MLFLOW, Missing, address, call, escaped, orNull, quoted, searchAll } from "./requests.js";
 import { pairs, readRun, valueKind } from "./runs.js";
 import { byInterest } from "./series.js";
-import { grid, table } from "./table.js";
-
-/** The usual limits of the population stability index. */
-const PSI_SHIFTING = 0.1;
-export const PSI_CHANGED = 0.2;
+import { table } from "./table.js";
 
 const servers = (deployment, version) =>
   deployment.replicas.filter((replica) => version === undefined || replica.version === version).length;
@@ -108,8 +105,7 @@ function modelCard({ version, run, description, provenance, logged, files }) {
 function driftCard({ version, drift }) {
   const title = `Drift of version ${version.version} in the last 24 hours`;
   if (!drift) return card(title, empty("No server of this version has reported requests."));
-  const verdict = ({ psi }) =>
-    typeof psi !== "number" ? quiet("too few rows") : badge(psi > PSI_CHANGED ? "changed" : psi > PSI_SHIFTING ? "shifting" : "stable");
+  const verdict = (one) => (one.verdict ? badge(one.verdict) : quiet("too few rows"));
   const share = (name, field) => ({ name, class: "number", get: (one) => one[field], show: (one) => percent(one[field]), descends: true });
   const columns = [
     { name: "Column", class: "name", get: (one) => one.name },
@@ -134,32 +130,6 @@ function driftCard({ version, drift }) {
   ]);
 }
 
-const DEPLOYMENT_COLUMNS = [
-  { name: "Deployment", class: "name", get: (one) => one.name },
-  { name: "Serves", get: (one) => one.spec?.model },
-  { name: "Servers", get: (one) => servers(one) },
-  { name: "Address", get: (one) => `${location.origin}/serve/${one.name}` },
-  { name: "Sweep", get: (one) => one.sweep, show: (one) => one.sweep && sweepLink(one.sweep) },
-];
-
-/** What the labels say about the new model of a retraining. */
-function comparisonOf({ comparison, data, served, not_compared }) {
-  if (!comparison) return not_compared && `not compared: ${not_compared}`;
-  const rows = count(data.held_out_rows, "row");
-  return `${comparison.metric} ${number(comparison.new)}, version ${served} has ${number(comparison.served)} (${rows})`;
-}
-
-const RETRAINING_COLUMNS = [
-  { name: "Deployment", class: "name", get: (one) => one.deployment },
-  { name: "Started", get: (one) => one.started, show: (one) => when(one.started), descends: true },
-  { name: "Cause", get: (one) => one.cause },
-  { name: "Data", get: (one) => one.data && `${one.data.dataset.replace(/(@.{12}).*/, "$1")}, ${count(one.data.rows, "row")}` },
-  { name: "Sweep", get: (one) => one.sweep, show: (one) => one.sweep && sweepLink(one.sweep) },
-  { name: "Result", get: comparisonOf },
-  { name: "Version", get: (one) => one.version },
-  { name: "State", get: (one) => one.reason ?? one.state },
-];
-
 const HISTORY_COLUMNS = [
   { name: "Alias", get: (one) => one.alias },
   { name: "Version", get: (one) => one.version ?? "removed" },
@@ -168,18 +138,24 @@ const HISTORY_COLUMNS = [
 ];
 
 export function modelPage(name) {
-  let model, versions, deployments, changes, details;
+  let model, versions, deployments, changes, rollout, sweeps, details;
 
   async function load() {
-    [{ registered_model: model }, versions, deployments, { changes }] = await Promise.all([
+    [{ registered_model: model }, versions, deployments, { changes }, rollout] = await Promise.all([
       call(address(`${MLFLOW}/registered-models/get`, { name })),
       searchAll("model-versions", "model_versions", { filter: `name = ${quoted(name)}`, order_by: ["version_number DESC"] }),
       call("/v1/deployments").then((all) => all.filter((one) => one.model === name)),
       call(address(`${MLFLOW}/registered-models/history`, { name })),
+      orNull(call(`/v1/rollouts/${escaped(name)}`)),
     ]);
+    const summaries = deployments.filter((one) => one.sweep).map((one) => orNull(call(`/v1/sweeps/${escaped(one.sweep)}/summary`)));
+    sweeps = (await Promise.all(summaries)).filter(Boolean);
+
     // Unless the address names a version, the one that is served is shown, or else the newest.
     const served = versions.find((one) => deployments.some((deployment) => servers(deployment, one.version) > 0));
-    const version = versions.find((one) => one.version === choices.get("version")) ?? served ?? versions[0];
+    const wanted = choices.get("version");
+    const version = wanted ? versions.find((one) => one.version === wanted) : (served ?? versions[0]);
+    if (wanted && !version) throw new Missing(`The model ${name} has no version ${wanted}.`);
     details = version && (await readDetails(version));
   }
 
@@ -189,6 +165,8 @@ export function modelPage(name) {
         .filter((deployment) => servers(deployment, one.version) > 0)
         .map((deployment) => `${deployment.name} (${count(servers(deployment, one.version), "server")})`);
     const trial = (one) => pairs(one.tags).get("bonfire.trial");
+    const metricOf = (one) => pairs(one.tags).get("bonfire.metric");
+    const metrics = distinct(versions.map(metricOf).filter(Boolean));
     const columns = [
       { name: "Version", class: "name", get: (one) => Number(one.version), show: (one) => modelLink(name, one.version), descends: true },
       {
@@ -202,28 +180,26 @@ export function modelPage(name) {
         get: (one) => trial(one) ?? one.run_id,
         show: (one) => one.run_id && link(`/runs/${escaped(one.run_id)}`, trial(one) ?? `run ${one.run_id.slice(0, 8)}`),
       },
+      metrics.length > 1 && { name: "Metric", get: metricOf },
       {
-        name: "Value",
+        name: metrics.length === 1 ? metrics[0] : "Value",
         get: (one) => pairs(one.tags, (value) => (Number.isNaN(Number(value)) ? null : Number(value))).get("bonfire.value"),
       },
       { name: "Registered", get: (one) => one.creation_timestamp, show: (one) => when(one.creation_timestamp), descends: true },
-    ];
+      { name: "File", get: () => "", show: (one) => downloadButton("Download", `models/${escaped(name)}/${one.version}`, { class: "small" }) },
+    ].filter(Boolean);
     const options = { sort: "-Version", size: 10, key: (one) => one.version, isChosen: (one) => one.version === details.version.version };
     return table("Versions", columns, versions, { ...options, none: empty("This model has no version yet.") });
-  }
-
-  function retrainingsCard() {
-    const all = deployments.flatMap((of) => of.retrainings.map((one) => ({ ...one, deployment: of.name })));
-    return all.length > 0 && card("Retrainings", table("Retrainings", RETRAINING_COLUMNS, all, { sort: "-Started", size: 10 }));
   }
 
   const view = () => [
     heading(name, { above: [link("/models", "Models")], beside: quiet(model.description) }),
     card("Versions", versionsTable()),
-    deployments.length > 0 && card("Deployments", grid("Deployments", DEPLOYMENT_COLUMNS, deployments)),
-    retrainingsCard(),
+    rollout && rolloutCard(rollout),
+    deployments.length > 0 && deploymentsCard(deployments, sweeps),
+    retrainingsCard(deployments),
     details && h("div", { class: "pair" }, modelCard(details), driftCard(details)),
     changes.length > 0 && card("History of aliases", table("Aliases", HISTORY_COLUMNS, changes, { size: 10 })),
   ];
-  return { title: () => name, load, view, isLive: () => deployments.length > 0 };
+  return { title: () => name, load, view, isLive: () => deployments.length > 0 || rollout?.state === "running" };
 }

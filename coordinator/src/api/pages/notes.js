@@ -1,9 +1,9 @@
 // The tags and the note of a run or trial, which users may change afterwards.
 
-import { mayChange } from "./caller.js";
-import { act, h } from "./dom.js";
+import { act, choices, h } from "./dom.js";
 import { button, card, facts, fold, quiet } from "./parts.js";
-import { MLFLOW, call } from "./requests.js";
+import { MLFLOW, Refused, call } from "./requests.js";
+import { readRun } from "./runs.js";
 
 /** MLflow's own pages use the same tag. */
 const NOTE = "mlflow.note.content";
@@ -12,10 +12,13 @@ const NOTE_MAX = 5000;
 const ELSEWHERE = /^(bonfire\.(sweep|trial|state|objective|command)|mlflow\.(runName|parentRunId|log-model\.history|note\.content))$/;
 const isReserved = (key) => /^(bonfire|mlflow)\./.test(key);
 
+/** The note as it was when its form was opened, or else null. The coordinator saves a note only over that one. */
+let edited = null;
+
 export function notesCard(run) {
-  const [note, isOpen] = [run.tags.get(NOTE), mayChange(run.owner) && run.state !== "deleted"];
+  const [note, isOpen] = [run.tags.get(NOTE), run.mayChange && run.state !== "deleted"];
   const tags = [...run.tags].filter(([key]) => !ELSEWHERE.test(key) && key !== "bonfire.pauses");
-  const change = (verb, key, value) => call(`${MLFLOW}/runs/${verb}-tag`, { run_id: run.id, key, value });
+  const change = (verb, key, value, replaces) => call(`${MLFLOW}/runs/${verb}-tag`, { run_id: run.id, key, value, replaces });
   const submit = (action) => (event) => {
     event.preventDefault();
     act(() => action(event.target));
@@ -27,13 +30,22 @@ export function notesCard(run) {
     form.reset();
   };
   const saveNote = async (form) => {
-    await change("set", NOTE, form.elements.note.value.trim());
+    try {
+      await change("set", NOTE, form.elements.note.value.trim(), edited);
+    } catch (error) {
+      if (!(error instanceof Refused)) throw error;
+      // The page now shows the other note above the form, so the next try may replace it.
+      edited = (await readRun(run.id)).tags.get(NOTE) ?? "";
+      throw error;
+    }
     form.closest("details").open = false;
   };
   const remove = (key) => button("×", () => act(() => change("delete", key)), { class: "small", "aria-label": `Remove the tag ${key}` });
   const row = ([key, value]) => [key, h("span", { class: "row" }, value || quiet("empty"), isOpen && !isReserved(key) && remove(key))];
   const tagField = h("input", { name: "tag", required: true, placeholder: "name or name=value", "aria-label": "New tag" });
-  const noteField = h("textarea", { name: "note", rows: 4, maxlength: NOTE_MAX, "aria-label": "Note" }, note);
+  const isEditing = choices.all("open").includes("note");
+  edited = isEditing ? (edited ?? note ?? "") : null;
+  const noteField = h("textarea", { name: "note", rows: 4, maxlength: NOTE_MAX, "aria-label": "Note" }, edited);
   const forms = [
     h("form", { class: "filter", onsubmit: submit(addTag) }, tagField, h("button", {}, "Add tag")),
     fold("note", note ? "Edit the note" : "Add a note", () =>

@@ -6,7 +6,6 @@ import { loggingHelp } from "./experiment.js";
 import { count, distinct, duration, number, objectiveTitle } from "./format.js";
 import { machinesCard } from "./machines.js";
 import { readCurves } from "./metrics.js";
-import { PSI_CHANGED } from "./models.js";
 import {
   badge,
   bar,
@@ -19,13 +18,15 @@ import {
   link,
   modelLink,
   quiet,
+  reasonView,
   stateOf,
   sweepLink,
   tiles,
   trialLink,
   when,
 } from "./parts.js";
-import { timeOf } from "./queue.js";
+import { timeOf, useTile } from "./queue.js";
+import { whyDown } from "./releases.js";
 import { call, escaped, orNull } from "./requests.js";
 import { RUN_COLUMNS, commandColumns, readRuns, valueKind } from "./runs.js";
 import { byInterest } from "./series.js";
@@ -37,14 +38,7 @@ const DRIFT_MS = 60_000;
 /** Number of cards, and of rows in the short lists. */
 const SHOWN = 8;
 
-/** Trials that wait at a rung of ASHA count, as in `bonfire sweep list`. */
-const finished = (sweep) =>
-  ["completed", "pruned", "failed", "cancelled", "paused"].reduce((sum, state) => sum + (sweep.counts[state] ?? 0), 0);
-
-/** Repeats and forks come on top of the limit. */
-const planned = (sweep) => sweep.limit + (sweep.added ?? 0);
-
-export const progress = (sweep) => (sweep.limit ? `${finished(sweep)} of ${planned(sweep)}` : String(finished(sweep)));
+export const progress = ({ done, planned }) => (planned ? `${done} of ${planned}` : String(done));
 
 const noSweeps = () => empty("There are no sweeps yet. To start one:", "bonfire init --example digits\nbonfire run digits.yaml");
 
@@ -55,7 +49,7 @@ function sweepColumns(sweeps, curves) {
     sweeps.some((sweep) => sweep.owner) && { name: "User", get: (sweep) => sweep.owner },
     { name: "State", get: stateOf, show: (sweep) => badge(stateOf(sweep)) },
     ...commandColumns(sweeps),
-    { name: "Trials", class: "number minor", get: finished, show: progress, descends: true },
+    { name: "Trials", class: "number minor", get: (sweep) => sweep.done, show: progress, descends: true },
     { name: "Objective", class: "minor", get: (sweep) => objectiveTitle(sweep.objective) },
     { name: "Best", get: (sweep) => sweep.best?.value, descends: true },
     curves && { name: "Best curve", get: () => "", show: (sweep) => bestCurve(sweep, curves) },
@@ -95,7 +89,7 @@ function sweepCard(sweep, curves, queue) {
     { key: sweep.sweep, class: "card sweep" },
     h("div", { class: "head" }, h("h3", {}, sweepLink(sweep.sweep)), sweep.owner && quiet(sweep.owner), badge(stateOf(sweep))),
     objective.metric && h("div", { class: "best" }, h("div", {}, value || quiet("No value yet")), bestCurve(sweep, curves)),
-    sweep.limit > 1 && bar(finished(sweep) / planned(sweep), `Progress of ${sweep.sweep}`),
+    sweep.planned > 1 && bar(sweep.done / sweep.planned, `Progress of ${sweep.sweep}`),
     h(
       "div",
       { class: "head" },
@@ -146,18 +140,20 @@ function problems({ sweeps, fleet, failedRuns, deployments }, drifts) {
     if (sweep.state === "failed") return [{ state: "failed", subject, text: sweep.reason }];
     return [failed > 0 && { state: "failed", subject, text: `${count(failed, "trial")} failed` }];
   };
-  const ofDeployment = ({ name, model, spec, replicas }) => {
-    const changed = drifts.get(model)?.columns.filter((column) => column.psi > (spec.monitor?.drift ?? PSI_CHANGED)) ?? [];
+  const ofDeployment = (deployment) => {
+    const { name, model, spec, replicas } = deployment;
+    const limit = spec.monitor?.drift;
+    const changed = drifts.get(model)?.columns.filter(({ psi, verdict }) => (limit ? psi > limit : verdict === "changed")) ?? [];
+    const text = [`the deployment ${name} has no server`, whyDown(deployment, sweeps)].filter(Boolean).join(": ");
     return [
-      spec.replicas !== 0 &&
-        replicas.length === 0 && { state: "waiting", subject: modelLink(model), text: `the deployment ${name} has no server` },
+      spec.replicas !== 0 && replicas.length === 0 && { state: "waiting", subject: modelLink(model), text },
       changed.length > 0 && { state: "changed", subject: modelLink(model), text: `drift in ${count(changed.length, "column")}` },
     ];
   };
   const older = failedRuns.total - failedRuns.runs.length;
   return [
-    ...fleet.notices.map((text) => ({ state: "waiting", subject: "Fleet", text })),
     ...fleet.attention.map(alertProblem),
+    ...fleet.notices.map((text) => ({ state: "waiting", subject: "Fleet", text })),
     ...deployments.flatMap(ofDeployment),
     ...sweeps.filter(isRecent).flatMap(ofSweep),
     ...failedRuns.runs.map((run) => ({ state: "failed", subject: link(run.href, run.name), text: when(run.ended ?? run.started) })),
@@ -167,7 +163,7 @@ function problems({ sweeps, fleet, failedRuns, deployments }, drifts) {
 
 function problemsCard(found) {
   const [shown, more] = firstOf("problems", found, SHOWN);
-  const entry = ({ state, subject, text }) => h("li", {}, badge(state), h("span", {}, subject, " ", quiet(text)));
+  const entry = ({ state, subject, text }) => h("li", {}, badge(state), h("span", {}, subject, " ", quiet(typeof text === "string" ? reasonView(text) : text)));
   return card("Needs attention", [h("ul", { class: "problems" }, shown.map(entry)), more]);
 }
 
@@ -275,9 +271,7 @@ export function overviewPage() {
       tiles([
         ["Running sweeps", running().length - waiting, [waiting > 0 && [link("/queue", `${waiting} waiting`), ", "], `${sweeps.length} in all`]],
         ["Running runs and trials", sum(experiments, "running"), `${sum(experiments, "runs").toLocaleString("en")} in all`],
-        queue.gpus > 0
-          ? ["GPUs in use", `${queue.gpus_used} / ${queue.gpus}`, workers]
-          : ["Slots in use", `${sum(fleet.workers, "used")} / ${sum(fleet.workers, "slots")}`, workers],
+        [...useTile(queue), workers],
         ["Problems", h("span", { class: found.length > 0 && "bad" }, found.length), "in the last 24 hours"],
       ]),
       active.length > 0 && h("section", { class: "cards", "aria-label": "Running now" }, active),

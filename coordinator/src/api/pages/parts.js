@@ -1,8 +1,8 @@
 // The parts from which all pages are made. README.md has their rules.
 
-import { choices, h, reload } from "./dom.js";
-import { age } from "./format.js";
-import { escaped } from "./requests.js";
+import { act, choices, h, reload } from "./dom.js";
+import { age, plain } from "./format.js";
+import { download, escaped } from "./requests.js";
 
 export const link = (href, ...content) => h("a", { href }, content);
 export const trialPath = (trial) => `/trials/${trial.split("/").map(escaped).join("/")}`;
@@ -15,6 +15,7 @@ export const modelLink = (name, version) =>
 export const quiet = (...content) => h("span", { class: "quiet" }, content);
 export const code = (text) => h("code", {}, text);
 export const button = (label, onclick, attributes) => h("button", { type: "button", onclick, ...attributes }, label);
+export const downloadButton = (label, path, attributes) => button(label, () => act(() => download(path)), attributes);
 export const tag = (text) => h("span", { class: "tag" }, text);
 export const swatch = (colour) => h("span", { class: "swatch", style: { "--colour": `var(${colour})` } });
 
@@ -38,12 +39,15 @@ export function card(title, content, actions) {
 /** Says that there is nothing, and which command adds something. */
 export const empty = (text, command) => h("div", { class: "empty" }, h("p", {}, text), command && h("pre", {}, command));
 
+/** A reason. One with several lines, such as a traceback, keeps them. */
+export const reasonView = (text) => (text?.includes("\n") ? h("pre", { tabindex: 0 }, plain(text)) : text && plain(text));
+
 export const problem = (text) => text && h("p", { class: "problem", role: "alert" }, text);
 
 const TONES = {
   busy: ["running"],
-  good: ["completed", "finished", "ready", "stable", "promoted", "serving"],
-  warn: ["paused", "draining", "closed", "outdated", "checking", "occupied", "avoided", "away", "waiting", "shifting", "full", "busy", "awaits-owner"],
+  good: ["completed", "finished", "ready", "stable", "promoted", "serving", "best"],
+  warn: ["paused", "draining", "closed", "outdated", "checking", "occupied", "avoided", "away", "waiting", "slightly changed", "full", "busy", "awaits-owner"],
   bad: [
     "failed", "lost", "unreachable", "quarantined", "unhealthy", "no-driver", "no-engine", "disk-full", "diverged", "changed", "rolled back",
     "stranded", "blocked", "webhook-failing", "unstored-outputs",

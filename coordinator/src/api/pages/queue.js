@@ -17,6 +17,9 @@ const PRIORITY = { name: "Priority", class: "minor", get: (one) => one.priority,
 
 export const timeOf = (one) => duration(one.seconds) + (one.limit_seconds ? ` of ${duration(one.limit_seconds)}` : "");
 
+export const useTile = (queue) =>
+  queue.gpus > 0 ? ["GPUs in use", `${queue.gpus_used} / ${queue.gpus}`] : ["Slots in use", `${queue.slots_used} / ${queue.slots}`];
+
 const RUNNING = [
   { name: "Trial", class: "name", get: (one) => one.trial, show: (one) => trialLink(one.trial) },
   USER,
@@ -58,7 +61,7 @@ export function queuePage() {
     return [
       heading("Queue", { actions: select("User", "user", names, chosen) }),
       tiles([
-        ["GPUs in use", `${queue.gpus_used} / ${queue.gpus}`],
+        useTile(queue),
         ["Running trials", distinct(queue.running.map((one) => one.trial)).length],
         ["Waiting sweeps", queue.waiting.length],
       ]),

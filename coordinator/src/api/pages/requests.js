@@ -1,5 +1,7 @@
 // Requests to the coordinator.
 
+import { build, h } from "./dom.js";
+
 export const MLFLOW = "/api/2.0/mlflow";
 
 export class Missing extends Error {}
@@ -11,10 +13,12 @@ const LOGIN_MS = 30 * 24 * 3_600_000;
 /** The token is in the storage of this origin, and not in a cookie, which the browser would send to every port of the host. */
 export const storeToken = (token) => localStorage.setItem("login", JSON.stringify({ token, expires: Date.now() + LOGIN_MS }));
 
-function storedToken() {
+export const forgetToken = () => localStorage.removeItem("login");
+
+export function storedToken() {
   const login = JSON.parse(localStorage.getItem("login"));
   if (login?.expires > Date.now()) return login.token;
-  localStorage.removeItem("login");
+  forgetToken();
   return "";
 }
 
@@ -28,8 +32,8 @@ export function address(path, values) {
 }
 
 /** Sends a request, with POST if it has a body. Throws the coordinator's message if the request fails. */
-export async function call(path, body) {
-  const options = { headers: { authorization: `Bearer ${storedToken()}` } };
+export async function send(path, { body, token = storedToken() } = {}) {
+  const options = { headers: { authorization: `Bearer ${token}` } };
   if (body !== undefined) {
     options.method = "POST";
     options.body = JSON.stringify(body);
@@ -38,17 +42,29 @@ export async function call(path, body) {
   const response = await fetch(path, options).catch(() => {
     throw new Error("The coordinator does not answer.");
   });
-  if (response.status === 401) throw new LoggedOut();
+  if (response.ok) return response;
+  const result = await resultOf(response);
+  const Kind = { 400: Refused, 401: LoggedOut, 404: Missing }[response.status] ?? Error;
+  throw new Kind(result.error ?? result.message ?? response.statusText);
+}
+
+async function resultOf(response) {
   const text = await response.text();
-  let result;
   try {
-    result = JSON.parse(text);
+    return JSON.parse(text);
   } catch {
-    result = { error: text };
+    return { error: text.trim() };
   }
-  if (response.ok) return result;
-  const Kind = { 400: Refused, 404: Missing }[response.status] ?? Error;
-  throw new Kind(result.error ?? result.message ?? text);
+}
+
+/** The document with which the coordinator answers. */
+export const call = async (path, body) => resultOf(await send(path, { body }));
+
+/** Lets the browser download a file under `/download`, unless the coordinator refuses that. */
+export async function download(path) {
+  const response = await send(`/download/${path}`);
+  await response.body.cancel();
+  build(h("a", { href: response.headers.get("content-location"), download: true })).click();
 }
 
 /** The result of a request, or null if there is no such thing. */

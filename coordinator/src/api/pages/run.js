@@ -3,12 +3,12 @@
 import { maySubmit } from "./caller.js";
 import { act, h } from "./dom.js";
 import { fileCards, fileList } from "./files.js";
-import { count, distinct, duration, number } from "./format.js";
+import { count, distinct, number } from "./format.js";
 import { metricsView, resourcesView } from "./metrics.js";
 import { notesCard } from "./notes.js";
-import { badge, card, experimentLink, facts, fold, heading, link, modelLink, quiet, tag, trialLink, when } from "./parts.js";
+import { badge, button, card, experimentLink, facts, fold, heading, link, modelLink, problem, quiet, tag, trialLink, when } from "./parts.js";
 import { MLFLOW, address, call, escaped, orNull, searchAll } from "./requests.js";
-import { RUN_COLUMNS, childrenFilter, curvesOf, keyColumn, pairs, readRun, readRuns, runSeconds, runState } from "./runs.js";
+import { RUN_COLUMNS, childrenFilter, curvesOf, keyColumn, pairs, readRun, readRuns, runDuration, runState } from "./runs.js";
 import { byInterest } from "./series.js";
 import { grid } from "./table.js";
 
@@ -122,6 +122,13 @@ export function childrenCard({ run, children }) {
   return card("Children", grid("Children", columns, children.runs, { key: (child) => child.id }), all);
 }
 
+/** Says that a run is deleted, and offers to restore it. */
+export function deletionNote({ id, state, trial, mayChange }) {
+  const restore = mayChange && button("Restore", () => act(() => call(`${MLFLOW}/runs/restore`, { run_id: id })), { class: "small" });
+  const text = trial ? "The run of this trial is deleted from its experiment. That does not change its sweep." : "This run is deleted.";
+  return problem(state === "deleted" && [text, restore]);
+}
+
 export const compareLink = (id) => h("a", { class: "button", href: address("/compare", { run: id }) }, "Compare");
 
 export function runPage(id) {
@@ -134,7 +141,7 @@ export function runPage(id) {
     const { experiment, parent } = related;
     const about = facts([
       ["Started", when(run.started)],
-      ["Duration", runSeconds(run) !== null && duration(runSeconds(run))],
+      ["Duration", runDuration(run)],
       ["User", run.user],
       ["Parent", parent && link(parent.href, parent.name)],
       ["Trial", run.trial && trialLink(run.trial)],
@@ -154,6 +161,7 @@ export function runPage(id) {
     ];
     return [
       heading(run.name, { above, beside: runState(run), actions: compareLink(id) }),
+      deletionNote(run),
       h("div", { class: "with-side" }, h("div", { class: "stack" }, main), h("div", { class: "stack" }, side)),
     ];
   }

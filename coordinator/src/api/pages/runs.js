@@ -5,8 +5,8 @@ import { distinct, duration, number, parameter } from "./format.js";
 import { readCurves } from "./metrics.js";
 import { badge, link, quiet, swatch, trialPath, when } from "./parts.js";
 import { withProvenance } from "./provenance.js";
-import { MLFLOW, address, call, escaped, orNull } from "./requests.js";
-import { colour, likelyGoal, trainingClock } from "./series.js";
+import { address, call, escaped, orNull } from "./requests.js";
+import { colour, likelyGoal } from "./series.js";
 
 /** Maximum number of runs that can be ticked. */
 export const CHOSEN_MAX = 24;
@@ -17,17 +17,18 @@ export const pairs = (list, convert = (value) => value) => new Map((list ?? []).
 export const runId = (trial) => trial.replace("/", "-").replaceAll(".", "_");
 
 /** Converts a run from MLflow's format. */
-function converted({ info, data, inputs, outputs, children }) {
+function converted({ info, data, inputs, outputs, children, state, seconds, may_change: mayChange }) {
   const tags = pairs(data.tags);
   const isDeleted = info.lifecycle_stage === "deleted";
-  const trial = isDeleted ? undefined : tags.get("bonfire.trial");
+  const trial = tags.get("bonfire.trial");
   const metrics = pairs(data.metrics, Number);
   return {
     id: info.run_id,
     name: info.run_name,
-    href: trial ? trialPath(trial) : `/runs/${escaped(info.run_id)}`,
+    // The sweep of a deleted run may be gone.
+    href: trial && !isDeleted ? trialPath(trial) : `/runs/${escaped(info.run_id)}`,
     experiment: info.experiment_id,
-    state: isDeleted ? "deleted" : tags.get("bonfire.state") || info.status.toLowerCase(),
+    state: isDeleted ? "deleted" : state,
     hasDiverged: [...metrics].some(([key, value]) => /loss/i.test(key) && !Number.isFinite(value)),
     user: info.user_id,
     owner: tags.get("bonfire.owner"),
@@ -41,11 +42,13 @@ function converted({ info, data, inputs, outputs, children }) {
     metrics,
     tags,
     children,
+    seconds,
+    mayChange,
   };
 }
 
 /** Throws if there is no such run. */
-export const readRun = async (id) => converted((await call(address(`${MLFLOW}/runs/get`, { run_id: id }))).run);
+export const readRun = async (id) => converted(await call(`/v1/runs/${escaped(id)}`));
 
 /** A page of runs: { total, runs }. */
 export async function readRuns(query) {
@@ -110,11 +113,7 @@ export function compareButton() {
 
 export const runState = (run) => [!(run.hasDiverged && run.state === "finished") && badge(run.state), run.hasDiverged && badge("diverged")];
 
-export function runSeconds(run) {
-  const end = run.state === "running" ? Date.now() : run.ended;
-  const clock = trainingClock(run);
-  return run.started && end ? (clock(end) - clock(run.started)) / 1000 : null;
-}
+export const runDuration = (run) => run.seconds !== null && duration(run.seconds);
 
 /** The name of a run, with its colour if it is one of the runs in the charts. */
 export function runName(run, plotted = []) {
@@ -126,7 +125,7 @@ export function runName(run, plotted = []) {
 /** The columns of every list of runs. Their IDs are the names by which the coordinator sorts. */
 export const RUN_COLUMNS = {
   name: { id: "run_name", name: "Run", class: "name", get: (run) => run.name, show: (run) => runName(run) },
-  state: { id: "status", name: "State", get: (run) => run.state, show: runState },
+  state: { id: "state", name: "State", get: (run) => run.state, show: runState },
   started: {
     id: "start_time",
     name: "Started",
@@ -139,8 +138,8 @@ export const RUN_COLUMNS = {
     id: "duration",
     name: "Duration",
     class: "number minor",
-    get: runSeconds,
-    show: (run) => runSeconds(run) !== null && duration(runSeconds(run)),
+    get: (run) => run.seconds,
+    show: runDuration,
     descends: true,
   },
 };

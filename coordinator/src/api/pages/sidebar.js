@@ -1,8 +1,9 @@
-// The side bar: links to the main pages, and to the newest experiments and sweeps.
+// The side bar: who is logged in, and links to the main pages, and to the newest experiments and sweeps.
 
+import { identity } from "./caller.js";
 import { h } from "./dom.js";
-import { stateOf } from "./parts.js";
-import { call, escaped } from "./requests.js";
+import { button, quiet, stateOf } from "./parts.js";
+import { call, escaped, forgetToken } from "./requests.js";
 
 const SHOWN = 8;
 const PAGES = {
@@ -36,6 +37,17 @@ export function clearSidebar() {
   sessionStorage.removeItem("sidebar");
 }
 
+function logout() {
+  forgetToken();
+  clearSidebar();
+  location.reload();
+}
+
+function loginNote(who) {
+  const text = h("span", { title: who.name }, h("b", {}, who.name), quiet(who.role));
+  return h("div", { class: "who", role: "group", "aria-label": "Login" }, text, button("Log out", logout, { class: "small" }));
+}
+
 export function sidebar() {
   const entry = ([href, name, note]) => {
     const content = [h("span", {}, name), note && h("small", { class: { running: "busy", failed: "bad" }[note] }, note)];
@@ -51,6 +63,7 @@ export function sidebar() {
     );
   return [
     h("a", { class: "brand", href: "/" }, h("img", { src: import.meta.resolve("./icon.svg"), alt: "" }), "bonfire"),
+    identity() && loginNote(identity()),
     h("ul", {}, Object.entries(PAGES).map(entry)),
     Object.entries(entries).map(group),
   ];

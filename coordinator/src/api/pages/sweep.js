@@ -1,23 +1,46 @@
 // The page of a sweep: its best trial, curves, the effect of the parameters, and all trials.
 
-import { isCaller, mayChange } from "./caller.js";
 import { chart } from "./chart.js";
-import { act, choices, h } from "./dom.js";
-import { byName, distinct, duration, number, objectiveTitle, percent, text } from "./format.js";
+import { act, choices, h, redraw } from "./dom.js";
+import { byName, distinct, duration, number, objectiveTitle, percent, plain, text } from "./format.js";
 import { chartControls, chartSettings, convertTime, line } from "./metrics.js";
 import { progress } from "./overview.js";
-import { isWide, parallel } from "./parallel.js";
-import { badge, bar, button, card, empty, facts, heading, link, select, stateOf, swatch, sweepLink, tiles, trialLink, trialPath, when } from "./parts.js";
+import { axesOf, isSelected, isWide, parallel } from "./parallel.js";
+import {
+  badge,
+  bar,
+  button,
+  card,
+  downloadButton,
+  empty,
+  facts,
+  heading,
+  link,
+  reasonView,
+  select,
+  stateOf,
+  swatch,
+  sweepLink,
+  tiles,
+  trialLink,
+  trialPath,
+  when,
+} from "./parts.js";
 import { Refused, call, escaped } from "./requests.js";
 import { chosenIds, compareButton, runId, tickColumn } from "./runs.js";
 import { BAND_NOTE, averagesSeeds, isSeed, meanLines, seedsToggle, withoutSeed } from "./seeds.js";
 import { COLOURS, byInterest, colour, extent, isSystem, likelyGoal, stem } from "./series.js";
-import { grid, table } from "./table.js";
+import { grid, matching, table } from "./table.js";
 
 /** Importance takes long to calculate, so it is only updated after this time. */
 const IMPORTANCE_MS = 30_000;
 /** The coordinator sends all trials of a sweep with at most this many. */
 const SAMPLE_MAX = 2000;
+/** After an action, the buttons rest for this time. Otherwise a double click on Pause could hit Resume. */
+const REST_MS = 1000;
+const ACTIONS = { pause: "Pause", resume: "Resume", retry: "Retry failed trials", cancel: "Cancel" };
+
+let isResting = false;
 
 const hasValue = (trial) => typeof trial.value === "number";
 const canWin = (trial) => trial.place !== undefined && !trial.excluded;
@@ -155,7 +178,8 @@ function resultColumns({ objectives = [], trials }) {
   ].filter(Boolean);
 }
 
-function trialsCard(sweep, names, coloured, valueName) {
+/** The parallel coordinates and the table of trials, which show the same selection. */
+function trialsCards(sweep, names, coloured, valueName) {
   const { metric, goal } = sweep.objective;
   const begun = sweep.trials.filter((trial) => trial.epochs > 0 || trial.steps !== undefined);
   const countsSteps = begun.length > 0 && begun.every((trial) => trial.steps !== undefined);
@@ -171,7 +195,7 @@ function trialsCard(sweep, names, coloured, valueName) {
     { name: countsSteps ? "Steps" : "Epochs", get: (trial) => (countsSteps ? trial.steps : trial.epochs), descends: true },
     ...names.map((one) => ({ id: `params.${one}`, name: one, class: "params", get: (trial) => trial.parameters[one] })),
     { name: "Worker", get: (trial) => trial.worker },
-    { name: "Reason", get: reasonOf },
+    { name: "Reason", get: (trial) => plain(reasonOf(trial)).split("\n")[0] },
   ];
   const chosen = chosenIds();
   const options = {
@@ -179,23 +203,32 @@ function trialsCard(sweep, names, coloured, valueName) {
     key: (trial) => trial.number,
     isChosen: (trial) => chosen.includes(trial.id),
   };
-  return card(
-    "Trials",
-    table("Trials", columns, sweep.trials, { ...options, size: 15, none: empty("No trial has started yet.") }),
-    compareButton(),
-  );
+
+  const drawn = names.length > 0 ? sweep.trials.filter(hasValue) : [];
+  const axes = axesOf(metric, names, drawn);
+  const selected = sweep.trials.filter((trial) => isSelected(axes, trial));
+  const shown = new Set(matching("Trials", columns, selected));
+  const none = empty(sweep.trials.length > 0 ? "No trial is in the selection." : "No trial has started yet.");
+  const csv = downloadButton("Download CSV", `trials/${escaped(sweep.sweep)}`, { title: "All trials of the sweep" });
+  return [
+    drawn.length > 0 && parallel("Parallel coordinates", axes, drawn, shown, (trial) => coloured.get(trial.number)),
+    card("Trials", table("Trials", columns, selected, { ...options, size: 15, none }), [csv, compareButton()]),
+  ];
 }
 
-function buttons(sweep, { personal }) {
-  if (!mayChange(sweep.owner)) return null;
-  const mayResume = sweep.state === "paused" || (sweep.state === "failed" && (!personal || isCaller(sweep.owner)));
+function buttons({ sweep, actions, best }) {
   const control = (action) => () => {
-    if (action === "cancel" && !confirm(`Cancel ${sweep.sweep}? Its trials end; their results stay.`)) return;
-    act(() => call(`/v1/sweeps/${escaped(sweep.sweep)}/${action}`, {}));
+    if (isResting || (action === "cancel" && !confirm(`Cancel ${sweep}? Its trials end; their results stay.`))) return;
+    isResting = true;
+    setTimeout(() => {
+      isResting = false;
+      redraw();
+    }, REST_MS);
+    act(() => call(`/v1/sweeps/${escaped(sweep)}/${action}`, {}));
   };
   return [
-    sweep.state === "running" ? button("Pause", control("pause")) : mayResume && button("Resume", control("resume")),
-    ["running", "paused"].includes(sweep.state) && button("Cancel", control("cancel")),
+    best?.checkpoint && downloadButton("Download best weights", `checkpoints/${best.checkpoint}`, { title: best.checkpoint }),
+    actions.map((action) => button(ACTIONS[action], control(action), { "aria-disabled": isResting && "true" })),
   ];
 }
 
@@ -216,7 +249,7 @@ function summaryTiles(sweep, row) {
 function sampleNote({ sweep, trials }, row) {
   if (row.trials <= SAMPLE_MAX || row.trials <= trials.length) return false;
   const shown = `This page shows ${trials.length} of ${row.trials} trials: the best, running, failed and newest ones, and a sample of the others.`;
-  return empty(`${shown} To get all:`, `bonfire sweep export ${sweep} trials.csv`);
+  return empty(`${shown} The CSV file has all:`, `bonfire sweep export ${sweep} trials.csv`);
 }
 
 function aboutCard({ best, experiment, origin, tags }) {
@@ -267,9 +300,9 @@ export function sweepPage(name) {
     const keys = curves && byInterest(distinct([curves.key, ...curves.keys.filter((key) => !isSystem(key))]), sweep.objective.metric);
     const hasSeeds = searched.some(isSeed) || sweep.trials.some((trial) => trial.repeats);
     const isSearch = names.length > 0 && done.length > 0;
-    const reason = sweep.reason && h("span", { class: sweep.state === "failed" ? "bad" : "quiet" }, sweep.reason);
+    const reason = sweep.reason && h("div", { class: sweep.state === "failed" ? "bad" : "quiet" }, reasonView(sweep.reason));
     return [
-      heading(sweep.sweep, { above: [link("/sweeps", "Sweeps")], beside: [badge(stateOf(sweep)), reason], actions: buttons(sweep, row) }),
+      heading(sweep.sweep, { above: [link("/sweeps", "Sweeps")], beside: [badge(stateOf(sweep)), reason], actions: buttons(row) }),
       summaryTiles(sweep, row),
       sweep.step && stepsCard(sweep),
       sampleNote(sweep, row),
@@ -278,13 +311,12 @@ export function sweepPage(name) {
         h("div", { class: "pair" }, curvesChart(sweep, curves, coloured, settings), isSearch && bestChart(sweep, settings)),
       ],
       sweep.objectives?.length > 1 && paretoChart(sweep),
-      trialsCard(sweep, names, coloured, `${row.averages ? "mean" : (sweep.objective.value ?? "best")} ${sweep.objective.metric}`),
+      trialsCards(sweep, names, coloured, `${row.averages ? "mean" : (sweep.objective.value ?? "best")} ${sweep.objective.metric}`),
       isSearch && importance && h("div", { class: "pair" }, parameterChart(sweep, names, settings), importanceCard(importance)),
-      isSearch && parallel("Parallel coordinates", sweep.objective.metric, names, done, (trial) => coloured.get(trial.number)),
       aboutCard(sweep),
     ];
   }
 
   const isLive = () => [sweep, ...(sweep.step?.followers ?? [])].some(({ state }) => ["running", "paused"].includes(state));
-  return { title: () => sweep.sweep, load, loadMore, view, isLive };
+  return { title: () => sweep.sweep, load, loadMore, view, isLive, state: () => stateOf(sweep) };
 }

@@ -93,18 +93,25 @@ export function chosenOrder(name, defaultOrder, change) {
   };
 }
 
+const choiceName = (label, name) => `${label.toLowerCase()}.${name}`;
+
+/** The rows that contain the text in the filter of the table with this label. */
+export function matching(label, columns, rows) {
+  const filter = choices.get(choiceName(label, "filter"), "").toLowerCase();
+  const matches = (row) => columns.some((column) => text(column.get(row)).toLowerCase().includes(filter));
+  return filter === "" ? rows : rows.filter(matches);
+}
+
 /** A table that has all of its rows, and sorts and filters them itself. `sort`: the default order. `none`: shown if there are no rows. */
 export function table(label, columns, rows, { sort = "", none = empty("There are none."), size = PAGE_ROWS, ...options } = {}) {
   if (rows.length === 0) return none;
-  const [sortName, filterName, pageName] = ["sort", "filter", "page"].map((name) => `${label.toLowerCase()}.${name}`);
+  const [sortName, filterName, pageName] = ["sort", "filter", "page"].map((name) => choiceName(label, name));
   const order = chosenOrder(sortName, sort, (chosen) => choices.set({ [sortName]: chosen, [pageName]: null }));
-  const filter = choices.get(filterName, "").toLowerCase();
-  const matches = (row) => columns.some((column) => text(column.get(row)).toLowerCase().includes(filter));
-  let shown = filter === "" ? rows : rows.filter(matches);
+  let shown = matching(label, columns, rows);
   const column = columns.find((one) => (one.id ?? one.name) === order.id);
   if (column) shown = sorted(shown, column, order.isDescending);
   const page = Math.max(1, Math.min(chosenPage(pageName), Math.ceil(shown.length / size)));
-  const field = (rows.length > 10 || filter !== "") && searchField(`Filter ${label.toLowerCase()}`, filterName, { [pageName]: null });
+  const field = (rows.length > 10 || choices.get(filterName)) && searchField(`Filter ${label.toLowerCase()}`, filterName, { [pageName]: null });
   return h(
     "div",
     {},

@@ -3,7 +3,7 @@
 import { fileAddress, maySubmit } from "./caller.js";
 import { act, choices, h } from "./dom.js";
 import { fileCards } from "./files.js";
-import { bytes, count, number, text } from "./format.js";
+import { bytes, count, number, plain, text } from "./format.js";
 import { metricsView, readCurves, resourcesView } from "./metrics.js";
 import { notesCard } from "./notes.js";
 import {
@@ -11,6 +11,7 @@ import {
   button,
   card,
   code,
+  downloadButton,
   experimentLink,
   facts,
   firstOf,
@@ -18,6 +19,7 @@ import {
   heading,
   link,
   modelLink,
+  reasonView,
   searchField,
   sweepLink,
   tiles,
@@ -27,7 +29,7 @@ import {
 } from "./parts.js";
 import { provenanceView, readProvenance } from "./provenance.js";
 import { call, escaped, orNull } from "./requests.js";
-import { childrenCard, compareLink, readRelated, relatedCards } from "./run.js";
+import { childrenCard, compareLink, deletionNote, readRelated, relatedCards } from "./run.js";
 import { readRun, runId } from "./runs.js";
 import { isSystem, stem } from "./series.js";
 import { table } from "./table.js";
@@ -36,13 +38,16 @@ import { table } from "./table.js";
 const LINES_SHOWN = 50_000;
 const FILES_SHOWN = 30;
 
+const weightsButton = (label, checkpoint, attributes) => downloadButton(label, `checkpoints/${checkpoint}`, { title: checkpoint, ...attributes });
+
 const CHECKPOINT_COLUMNS = [
-  { name: "Checkpoint", get: (one) => one.checkpoint },
+  { name: "Checkpoint", get: (one) => one.checkpoint, show: (one) => [h("span", {}, one.checkpoint), one.isBest && badge("best")] },
   { name: "Step", get: (one) => one.step },
   { name: "Epoch", get: (one) => one.epoch },
   { name: "Value", get: (one) => one.value },
   { name: "Size", class: "number", get: (one) => one.bytes, show: (one) => bytes(one.bytes) },
   { name: "Saved", get: (one) => one.written, show: (one) => when(one.written) },
+  { name: "File", get: () => "", show: (one) => one.manifest && weightsButton("Download", one.checkpoint, { class: "small" }) },
 ];
 
 const STAGE_COLUMNS = [
@@ -51,6 +56,8 @@ const STAGE_COLUMNS = [
   { name: "Parameters", class: "prose", get: (one) => Object.entries(one.parameters).map(([name, value]) => `${name}=${text(value)}`).join(", ") },
 ];
 
+const endOf = ({ end, not_counted: why }) => (why ? `${end} (not counted: ${why})` : end?.replace(/^reached its target$/, "finished"));
+
 const ATTEMPT_COLUMNS = [
   { name: "Attempt", get: (one) => one.attempt },
   { name: "Worker", get: (one) => one.worker },
@@ -58,8 +65,15 @@ const ATTEMPT_COLUMNS = [
   { name: "From step", get: (one) => one.from_step },
   { name: "Started", get: (one) => one.started, show: (one) => when(one.started) },
   { name: "Ended", get: (one) => one.ended, show: (one) => when(one.ended) },
-  { name: "Reason", class: "prose", get: (one) => (one.not_counted ? `${one.end} (not counted: ${one.not_counted})` : one.end?.replace(/^reached its target$/, "finished")) },
+  { name: "Reason", class: "prose", get: endOf, show: (one) => endOf(one) && h("span", { title: plain(endOf(one)) }, plain(endOf(one)).split("\n")[0]) },
 ];
+
+function checkpointsCard({ checkpoints, steps, best_checkpoint: best }) {
+  const columns = CHECKPOINT_COLUMNS.filter(({ name }) => name !== (steps === undefined ? "Step" : "Epoch"));
+  const rows = checkpoints.map((one) => ({ ...one, isBest: one.checkpoint === best }));
+  const command = code(`bonfire checkpoint export ${best ?? checkpoints.at(-1).checkpoint} FILE`);
+  return card("Checkpoints", [table("Checkpoints", columns, rows), h("p", { class: "note" }, "In a terminal, also in other formats: ", command)]);
+}
 
 function logCard(lines) {
   const wanted = choices.get("search", "").toLowerCase();
@@ -144,7 +158,7 @@ export function trialPage(sweepName, wanted) {
     const after = [...lastLines].map((position) => position.join(":"));
     const more = await call(`${path}/logs?${lines.length ? `after=${after.join(",")}` : `tail=${LINES_SHOWN}`}`);
     for (const { attempt, line } of more) lastLines.set(attempt, line);
-    lines = lines.concat(more);
+    lines = lines.concat(more.map((line) => ({ ...line, text: plain(line.text) })));
     const run = await orNull(readRun(runId(trial.trial)));
     related = run && (await readRelated(run));
   }
@@ -153,9 +167,10 @@ export function trialPage(sweepName, wanted) {
     const { metric } = sweep.objective;
     const dataset = trial.dataset && trial.spec?.data?.dataset?.split("@")[0];
     const versions = related?.versions.map((version) => h("div", {}, modelLink(version.name, version.version)));
+    const hasLongReason = trial.reason?.includes("\n");
     const about = facts([
       ["Now", isOpen() && why.reasons.join("; ")],
-      ["Reason", trial.reason],
+      ["Reason", !hasLongReason && reasonView(trial.reason)],
       ["Slow member", !isOpen() && why.slow_member],
       ["Started", when(trial.attempt_history[0]?.started)],
       ["Worker", trial.worker],
@@ -180,8 +195,6 @@ export function trialPage(sweepName, wanted) {
     const all = [...new Map([...(related?.run.params ?? []), ...searched])];
     const [parameters, settings] = [all.filter((one) => !isSetting(one)), all.filter(isSetting)];
     const kind = sweep.averages ? "Mean" : ({ last: "Last", mean: "Mean" }[sweep.objective.value] ?? "Best");
-    const hasEpochs = trial.steps === undefined;
-    const checkpointColumns = CHECKPOINT_COLUMNS.filter(({ name }) => name !== (hasEpochs ? "Step" : "Epoch"));
     const main = [
       tiles([
         [`${kind} ${metric || "value"}`, number(trial.value), sweep.best?.trial === trial.trial && "best of the sweep"],
@@ -189,13 +202,14 @@ export function trialPage(sweepName, wanted) {
         ["On the test rows", number(Object.entries(trial.as_best?.test ?? {}).find(([key]) => stem(key) === stem(metric))?.[1])],
         lengthTile(trial, curves),
       ]),
+      hasLongReason && card("Reason", reasonView(trial.reason)),
       metricsView([{ curves, stages: trial.stages, tags: related?.run.tags }], { objective: metric }),
       trial.stages?.length > 1 && card("Stages", table("Stages", STAGE_COLUMNS, trial.stages)),
       related && childrenCard(related),
       logCard(lines),
       trial.artifacts.length > 0 && fileCards(trial.artifacts),
       resourcesView(curves, usage),
-      trial.checkpoints.length > 0 && card("Checkpoints", table("Checkpoints", checkpointColumns, trial.checkpoints)),
+      trial.checkpoints.length > 0 && checkpointsCard(trial),
       trial.attempt_history.length > 0 && card("Attempts", table("Attempts", ATTEMPT_COLUMNS, trial.attempt_history)),
     ];
     const side = [
@@ -215,11 +229,13 @@ export function trialPage(sweepName, wanted) {
       maySubmit() && commandsCard(trial, provenance),
     ];
     const above = [link("/sweeps", "Sweeps"), sweepLink(sweep.sweep)];
+    const weights = trial.best_checkpoint && weightsButton("Download best weights", trial.best_checkpoint);
     return [
-      heading(trial.trial, { above, beside: badge(trial.state), actions: [repeatButton(provenance), compareLink(runId(trial.trial))] }),
+      heading(trial.trial, { above, beside: badge(trial.state), actions: [weights, repeatButton(provenance), compareLink(runId(trial.trial))] }),
+      related && deletionNote(related.run),
       h("div", { class: "with-side" }, h("div", { class: "stack" }, main), h("div", { class: "stack" }, side)),
     ];
   }
 
-  return { title: () => trial.trial, load, loadMore, view, isLive: () => isOpen() || wasOpen };
+  return { title: () => trial.trial, load, loadMore, view, isLive: () => isOpen() || wasOpen, state: () => sweep.state };
 }

@@ -25,6 +25,8 @@ pub struct SweepProgress {
     pub loading: Vec<LoadingDocument>,
     pub metric: String,
     pub counts: BTreeMap<String, u32>,
+    /// See [`SweepRow::done`].
+    pub done: u32,
     /// `limit.trials`, if it is known.
     pub limit: Option<u32>,
     /// `limit.time` in seconds, if it is known.
@@ -62,6 +64,7 @@ impl SweepProgress {
             is_blocked: document.step.iter().any(|step| step.blocked.is_some()),
             metric: document.objective.title(),
             counts,
+            done: document.done,
             limit: document.limit.or(limit),
             best: document.best.clone(),
             seconds: document.seconds,
@@ -89,6 +92,7 @@ impl SweepProgress {
             is_blocked: row.step.iter().any(|step| step.blocked.is_some()),
             metric: row.objective.title(),
             counts: row.counts.clone(),
+            done: row.done,
             limit: row.limit,
             best: row.best.clone(),
             seconds: row.seconds,
@@ -104,18 +108,6 @@ impl SweepProgress {
 
     pub fn count(&self, state: TrialState) -> u32 {
         self.counts.get(state.name()).copied().unwrap_or(0)
-    }
-
-    /// Trials that have ended, and those that wait at a rung, because most of these never continue.
-    pub fn done(&self) -> u32 {
-        let states = [
-            TrialState::Completed,
-            TrialState::Pruned,
-            TrialState::Failed,
-            TrialState::Cancelled,
-            TrialState::Paused,
-        ];
-        states.iter().map(|s| self.count(*s)).sum()
     }
 
     /// For example `rungs 1: 36, 3: 12, 9: 4`, if there are several.
@@ -153,7 +145,7 @@ impl SweepProgress {
 
     /// Trials per hour or minute, and the remaining time. Empty if both are unknown.
     pub fn pace(&self) -> String {
-        let done = f64::from(self.done());
+        let done = f64::from(self.done);
         let mut parts = Vec::new();
         if done > 0.0 && self.seconds > 0.0 {
             let per_minute = 60.0 * done / self.seconds;
@@ -255,6 +247,11 @@ mod tests {
             is_blocked: false,
             metric: "valid.loss".into(),
             counts: counts.iter().map(|(s, n)| ((*s).to_owned(), *n)).collect(),
+            done: counts
+                .iter()
+                .filter(|(state, _)| !matches!(*state, "running" | "pending"))
+                .map(|(_, count)| count)
+                .sum(),
             limit,
             best: Some(best),
             seconds: 10.0,

@@ -64,6 +64,11 @@ pub struct CheckpointManifest {
 /// path at which the program wrote the checkpoint.
 pub const ORIGIN_FILE: &str = ".bonfire-checkpoint.json";
 
+/// The part with the weights of a built-in model, in safetensors format.
+pub const WEIGHTS_PART: &str = "weights";
+/// The part with what a program has saved, as a tar archive.
+pub const FILES_PART: &str = "files";
+
 /// The format number written into new manifests.
 pub const CHECKPOINT_FORMAT: u16 = 1;
 /// Maximum size of a manifest in bytes, enough for as many chunks as a checkpoint may have.
@@ -95,6 +100,16 @@ impl CheckpointManifest {
             }
         }
         Ok(manifest)
+    }
+
+    pub fn part(&self, name: &str) -> Option<&CheckpointPart> {
+        self.parts.iter().find(|part| part.name == name)
+    }
+
+    /// The metrics, without the sums that are only needed to resume within an epoch.
+    pub fn evaluation(&self) -> impl Iterator<Item = &(String, f64)> {
+        let metrics = self.metrics.iter();
+        metrics.filter(|(key, _)| !key.starts_with("epoch_"))
     }
 
     /// All chunks, without duplicates.

@@ -31,6 +31,11 @@ pub fn awaits_owner(reason: Option<&str>) -> bool {
     reason.is_some_and(|reason| reason.starts_with(AWAITS_OWNER))
 }
 
+/// What a user has done to a sweep with this reason, in the word of the audit log.
+pub(crate) fn user_action(reason: &str) -> Option<&str> {
+    reason.strip_suffix(" by a user")
+}
+
 /// Whether the worker reports that the program filled the disk and then failed.
 pub(crate) fn has_filled_disk(end: &AttemptEnd) -> bool {
     matches!(end, AttemptEnd::Failed { detail, .. } if detail.contains(FILLED_DISK))

@@ -94,6 +94,34 @@ pub fn dataset(cluster: &Cluster, name: &str, version: Option<Digest>) -> Option
     })
 }
 
+/// A version in the history of a dataset.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VersionDocument {
+    pub version: String,
+    pub added: Option<String>,
+    /// `None` for files that are kept as they are.
+    pub rows: Option<u64>,
+    pub bytes: u64,
+    pub source: String,
+}
+
+/// The versions of a dataset, oldest first.
+pub fn versions(cluster: &Cluster, name: &str) -> Vec<VersionDocument> {
+    let document = |version: &Digest| {
+        let found = dataset(cluster, name, Some(*version))?;
+        let added = cluster.library().added(name, *version);
+        Some(VersionDocument {
+            version: found.version,
+            added: added.map(super::time_text),
+            rows: found.tree.is_none().then_some(found.rows),
+            bytes: found.tree.map_or(found.bytes, |tree| tree.bytes),
+            source: found.source,
+        })
+    };
+    let all = cluster.library().datasets().get(name).into_iter().flatten();
+    all.filter_map(document).collect()
+}
+
 /// All datasets in their newest versions, by name.
 pub fn datasets(cluster: &Cluster) -> Vec<DatasetDocument> {
     cluster

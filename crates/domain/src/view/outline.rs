@@ -27,6 +27,13 @@ pub struct SpecOutline<'a> {
     pub time_limit: Option<&'a str>,
 }
 
+impl SpecOutline<'_> {
+    /// Whether a model needs published files besides its checkpoint.
+    pub fn needs_published_files(&self) -> bool {
+        self.network.is_some() || self.tokenizer.is_some() || self.embeds_columns
+    }
+}
+
 impl TrialDocument {
     pub fn outline(&self) -> SpecOutline<'_> {
         outline(&self.spec)

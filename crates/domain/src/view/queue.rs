@@ -17,6 +17,11 @@ pub struct QueueDocument {
     /// The number of GPUs that accept trials or still run a trial.
     pub gpus: u32,
     pub gpus_used: f64,
+    /// The slots of all workers.
+    #[serde(default)]
+    pub slots: u32,
+    #[serde(default)]
+    pub slots_used: u32,
     /// One entry for each process of a trial.
     pub running: Vec<RunningEntry>,
     /// The waiting sweeps, beginning with the sweep whose trial starts next.
@@ -112,12 +117,15 @@ pub fn queue(
     let mut holds = crate::leader::holds(cluster, Some(leader));
     holds.retain(|hold| hold.sweep.is_none());
 
+    let workers = super::workers(cluster, Some(leader));
     let used = users.values().fold(0.0, |sum, gpus| sum + gpus.now);
     QueueDocument {
         gpus: cluster
             .workers()
             .map(|worker| gpu_count(cluster, worker, &holds))
             .sum(),
+        slots: workers.iter().map(|worker| worker.slots).sum(),
+        slots_used: workers.iter().map(|worker| worker.used).sum(),
         gpus_used: (used * 100.0).round() / 100.0,
         running,
         waiting,

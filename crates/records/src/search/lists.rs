@@ -2,8 +2,10 @@
 //! names of all columns.
 
 use rusqlite::Connection;
+use rusqlite::types::Value as SqlValue;
 use serde::Serialize;
 
+use super::tables::{RUN_DURATION, RUN_STATE};
 use super::{Query, RUNS, Search};
 use crate::error::RunsError;
 use crate::read::{self, Run};
@@ -28,6 +30,39 @@ pub struct RunRow {
     pub run: Run,
     /// Number of runs that have it as their parent.
     pub children: i64,
+    /// The state of a trial, or else the status in lower case.
+    pub state: String,
+    /// How long it has run, without the pauses of a trial. `None` if it neither runs nor has ended.
+    pub seconds: Option<f64>,
+    /// Whether the reader may change it. Set by the coordinator.
+    pub may_change: bool,
+}
+
+/// `now`: milliseconds since 1970.
+fn row(connection: &Connection, number: SqlValue, now: i64) -> Result<RunRow, RunsError> {
+    let sql = format!(
+        "SELECT (SELECT count(*) {FAMILIES} AND t.value = e.id), {RUN_STATE}, ({RUN_DURATION}) / 1e3 \
+         FROM (SELECT number, id, status, started, iif(status = 'RUNNING', ?2, ended) AS ended \
+               FROM runs WHERE number = ?1) e"
+    );
+    let mut statement = connection.prepare_cached(&sql)?;
+    let (children, state, seconds) = statement.query_row((&number, now), |row| row.try_into())?;
+    Ok(RunRow {
+        run: read::run_by_number(connection, number)?,
+        children,
+        state,
+        seconds,
+        may_change: false,
+    })
+}
+
+/// One run as in a list, even if it is deleted.
+///
+/// # Errors
+/// [`RunsError::Refused`]: it does not exist.
+pub fn run_row(connection: &Connection, id: &str, now: i64) -> Result<RunRow, RunsError> {
+    let (_, number) = read::find_run(connection, id)?;
+    row(connection, number.into(), now)
 }
 
 /// Like [`super::runs`], but parameters that are numbers are compared and sorted as numbers.
@@ -42,10 +77,11 @@ pub fn run_list(
     experiment: Option<i64>,
     hides_children: bool,
     search: &Search,
+    now: i64,
 ) -> Result<RunList, RunsError> {
     let query = || {
         let mut query = Query::new(&RUNS);
-        query.has_numeric_parameters = true;
+        query.is_for_pages = true;
         if let Some(id) = experiment {
             query.where_in("e.experiment", [id.into()]);
         }
@@ -56,13 +92,7 @@ pub fn run_list(
         }
         query
     };
-    let sql = format!("SELECT count(*) {FAMILIES} AND t.value = ?1");
-    let mut children = connection.prepare_cached(&sql)?;
-    let page = query().page(connection, search, |number| {
-        let run = read::run_by_number(connection, number)?;
-        let children = children.query_row([&run.info.run_id], |row| row.get(0))?;
-        Ok(RunRow { run, children })
-    })?;
+    let page = query().page(connection, search, |number| row(connection, number, now))?;
     let mut counted = query();
     counted.filter(&search.filter)?;
     let sql = format!("SELECT count(*) {}", counted.source()?);

@@ -23,6 +23,17 @@ const RUN_TEXT: &str = "' ' || concat_ws(' ', e.name, e.user, e.status, \
     (SELECT group_concat(iif(key GLOB 'mlflow.*' OR key GLOB 'bonfire.*', '', key || '=') || value, ' ') FROM run_tags \
      WHERE owner = e.number AND key NOT IN ('bonfire.objective', 'mlflow.log-model.history'))) || ' '";
 
+/// Not an attribute in MLflow. The state of a trial, or else the status in lower case.
+pub(super) const RUN_STATE: &str = "coalesce((SELECT nullif(value, '') FROM run_tags \
+    WHERE owner = e.number AND key = 'bonfire.state'), lower(e.status))";
+
+/// Not an attribute in MLflow. Milliseconds from the start to the end of a run, without the pauses
+/// of a trial. Their tag has ranges such as `10-20 35-40`.
+pub(super) const RUN_DURATION: &str = "e.ended - e.started - (SELECT total((p.value ->> 1) - (p.value ->> 0)) \
+    FROM (SELECT '[[' || replace(replace(value, '-', ','), ' ', '],[') || ']]' AS ranges FROM run_tags \
+          WHERE owner = e.number AND key = 'bonfire.pauses') t, json_each(iif(json_valid(t.ranges), t.ranges, '[]')) p \
+    WHERE p.type = 'array')";
+
 pub(super) const RUNS: Table = Table {
     name: "runs",
     id: "e.number",
@@ -40,8 +51,8 @@ pub(super) const RUNS: Table = Table {
         ("start_time", "e.started", true),
         ("created", "e.started", true),
         ("end_time", "e.ended", true),
-        // Not an attribute in MLflow. In milliseconds; a run without an end has none.
-        ("duration", "e.ended - e.started", true),
+        ("duration", RUN_DURATION, true),
+        ("state", RUN_STATE, false),
         ("text", RUN_TEXT, false),
     ],
     key_value_tables: &[

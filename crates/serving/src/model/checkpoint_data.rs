@@ -3,22 +3,20 @@
 use std::collections::VecDeque;
 use std::fs;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bonfire_client::{Client, Error, cannot_write};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::checkpoint::{
-    CheckpointManifest, CheckpointPart, MANIFEST_BYTES_MAX, ORIGIN_FILE,
+    CheckpointManifest, CheckpointPart, FILES_PART, MANIFEST_BYTES_MAX, ORIGIN_FILE,
 };
 use bonfire_domain::view::CheckpointDocument;
+use bonfire_launch::files::only_entry;
 use bonfire_proto::blobs::signed::{store_chunk_count, store_chunk_range};
 use bonfire_proto::client::ClientError;
 use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;
-
-/// Name of the part with the files that a program has saved, as an archive.
-const FILES: &str = "files";
 
 /// The extensions of tables, scripts and specs.
 const INPUTS: [&str; 10] = [
@@ -65,16 +63,6 @@ fn download_failure(error: ClientError, digest: Digest, trial: &str) -> Error {
     failure.hint_command(format!(
         "use another checkpoint, since earlier ones may be undamaged: see bonfire checkpoint list {trial}"
     ))
-}
-
-/// The metrics of an evaluation in a manifest, without the sums that are only needed to resume
-/// within an epoch.
-pub fn metrics(manifest: &CheckpointManifest) -> impl Iterator<Item = &(String, f64)> {
-    let is_state = |key: &str| key.starts_with("epoch_");
-    manifest
-        .metrics
-        .iter()
-        .filter(move |(key, _)| !is_state(key))
 }
 
 /// Reads a part in order and checks the digest of each chunk. `trial` is only used for errors.
@@ -157,7 +145,7 @@ pub async fn read_part(
 
 /// The part with the files of a program; `None` for built-in models.
 pub fn files_part(manifest: &CheckpointManifest) -> Option<&CheckpointPart> {
-    manifest.parts.iter().find(|part| part.name == FILES)
+    manifest.part(FILES_PART)
 }
 
 /// The ending of the file that a program has saved, such as `.pth.tar`. Libraries choose their
@@ -297,19 +285,4 @@ pub(super) fn folder_beside(to: &Path) -> Result<TempDir, Error> {
     }
     let parent = to.parent().filter(|path| !path.as_os_str().is_empty());
     tempfile::tempdir_in(parent.unwrap_or(Path::new("."))).map_err(cannot_write(to))
-}
-
-/// The path of a folder's only file or folder, or of the folder itself if it has several.
-///
-/// # Errors
-/// It is empty or cannot be read.
-pub fn only_entry(folder: &Path) -> io::Result<PathBuf> {
-    let mut entries = fs::read_dir(folder)?;
-    let first = entries
-        .next()
-        .ok_or_else(|| io::Error::other("it is empty"))??;
-    Ok(match entries.next() {
-        None => first.path(),
-        Some(_) => folder.to_owned(),
-    })
 }

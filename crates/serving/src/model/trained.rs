@@ -23,7 +23,7 @@ use tempfile::TempDir;
 
 use super::origin::{fold_note, value_note};
 use super::versions::find_registered;
-use super::{checkpoint_data, networks, statistics, weights};
+use super::{checkpoint_data, networks, weights};
 
 /// Folder for registered models in the artifact store.
 pub const REGISTERED: &str = "registered";
@@ -53,7 +53,7 @@ pub struct TrainedModel {
     pub entry: Option<Version>,
     /// The folder into which [`TrainedModel::fetch_image`] has written.
     pub image: Option<Arc<TempDir>>,
-    /// The encoding of new files, if it is not that of the training files.
+    /// The encoding of new files. That of the training files would turn UTF-8 into nonsense.
     pub encoding: Option<String>,
 }
 
@@ -110,7 +110,7 @@ impl TrainedModel {
         let description = read(weights.with_extension("json"))?;
         let mut description: ModelDescription = serde_json::from_slice(&description)
             .map_err(|e| Error::failed(format!("the description of {name} cannot be read: {e}")))?;
-        statistics::keep_used(&mut description);
+        description.keep_used_statistics();
 
         let content = read(weights.clone())?;
         let expected = description.weights_digest.take();
@@ -244,7 +244,7 @@ impl TrainedModel {
     /// Another version has written the description.
     pub fn spec(&self) -> Result<Spec, Error> {
         let mut spec = documents::trial_spec(&self.description.spec, &self.name)?;
-        if let Some(data) = spec.data.as_mut().filter(|_| self.encoding.is_some()) {
+        if let Some(data) = spec.data.as_mut() {
             data.reading.encoding.clone_from(&self.encoding);
         }
         Ok(spec)

@@ -8,7 +8,6 @@ use bonfire_proto::bodies::mlflow::{ModelResponse, VersionResponse};
 use bonfire_proto::bodies::{RegisteredModel, Version};
 use http::Method;
 
-use super::statistics;
 use super::trained::{DESCRIPTION, FILES, REGISTERED, SAVED, TrainedModel, WEIGHTS};
 
 /// Reads a registered model: `NAME`, `NAME@VERSION` or `NAME@ALIAS`.
@@ -140,7 +139,7 @@ pub async fn read_version(
     let text = read(DESCRIPTION).await?;
     let mut description: ModelDescription = serde_json::from_slice(&text)
         .map_err(|e| Error::failed(format!("the description of {model} cannot be read: {e}")))?;
-    statistics::keep_used(&mut description);
+    description.keep_used_statistics();
     let (weights, files) = if description.format == Some(ModelFormat::Program) {
         (read(SAVED).await?, Some(read(FILES).await?))
     } else {

@@ -4,7 +4,7 @@ mod describe;
 
 use bonfire_client::{Client, Error, documents};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::model::checkpoint::{CheckpointManifest, CheckpointPart};
+use bonfire_domain::model::checkpoint::{CheckpointManifest, CheckpointPart, WEIGHTS_PART};
 use bonfire_domain::view::{CheckpointDocument, TrialDocument};
 use bonfire_engine::pretrained;
 
@@ -12,9 +12,6 @@ use crate::model::checkpoint_data::read_part;
 use crate::model::networks;
 
 pub use self::describe::{describe, prepared};
-
-/// Name of the part of a checkpoint with the weights, in safetensors format.
-const WEIGHTS: &str = "weights";
 
 /// The weights of a pretrained model in one file with its network and its tokenizer, or those of a
 /// model with `data.embed` with its networks. `None` for other models.
@@ -81,6 +78,6 @@ pub fn weights_part<'a>(
     manifest: &'a CheckpointManifest,
     document: &CheckpointDocument,
 ) -> Result<&'a CheckpointPart, Error> {
-    let part = manifest.parts.iter().find(|part| part.name == WEIGHTS);
+    let part = manifest.part(WEIGHTS_PART);
     part.ok_or_else(|| Error::failed(format!("{} has no weights", document.checkpoint)))
 }

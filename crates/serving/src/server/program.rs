@@ -23,8 +23,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
-use crate::model::checkpoint_data::only_entry;
 use crate::model::{TrainedModel, width};
+use bonfire_launch::files::only_entry;
 
 /// Time for the program to describe its model. Large models take a while to load.
 const START_TIMEOUT: Duration = Duration::from_secs(600);

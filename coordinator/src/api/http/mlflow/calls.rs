@@ -216,11 +216,19 @@ impl Call<'_> {
                 }
                 shorten(&mut parameters, runs::PARAMETER_MAX);
                 shorten(&mut tags, runs::TAG_MAX);
-                let write = Write::Log {
-                    run: arguments.run()?,
-                    metrics,
-                    parameters,
-                    tags,
+                let run = arguments.run()?;
+                // `replaces` is not in MLflow's API. The pages send it with a note.
+                let write = match (arguments.text("replaces"), &tags[..]) {
+                    (Some(old), [tag]) if call == "set-tag" => {
+                        let tag = tag.clone();
+                        Write::ReplaceTag { run, old, tag }
+                    }
+                    _ => Write::Log {
+                        run,
+                        metrics,
+                        parameters,
+                        tags,
+                    },
                 };
                 self.write(write).await
             }

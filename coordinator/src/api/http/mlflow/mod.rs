@@ -7,7 +7,7 @@ mod arguments;
 mod artifacts;
 mod calls;
 mod models;
-mod redaction;
+pub(super) mod redaction;
 mod stored_files;
 
 use std::time::Duration;

@@ -20,7 +20,7 @@ const PROGRAM_ARCHIVE: &str = "files.tar.zst";
 
 /// The response that the caller gets in place of a file. `None` if the caller may read the original
 /// file.
-pub(super) async fn replacement(
+pub(in crate::api::http) async fn replacement(
     context: &Context,
     path: &str,
 ) -> Result<Option<Response>, Failure> {

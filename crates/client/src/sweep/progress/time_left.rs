@@ -17,7 +17,7 @@ impl WaitMeter {
     /// Must be called with each new progress. Returns the sum so far.
     pub fn observe(&mut self, progress: &SweepProgress) -> f64 {
         // A sweep may have trained before it was first observed.
-        let has_trained = progress.epochs > 0.0 || progress.done() > 0;
+        let has_trained = progress.epochs > 0.0 || progress.done > 0;
         let start = if has_trained { progress.seconds } else { 0.0 };
         let since = self.last_seconds.replace(progress.seconds).unwrap_or(start);
 
@@ -46,7 +46,7 @@ impl SweepProgress {
         let (done, left, longest) = match self.epochs_left() {
             Some((left, longest)) => (self.epochs, left, longest),
             None => {
-                let done = f64::from(self.done());
+                let done = f64::from(self.done);
                 let left = f64::from(self.limit?) - done;
                 (done, left, left.min(1.0))
             }

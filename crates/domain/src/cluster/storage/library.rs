@@ -34,6 +34,9 @@ pub struct Library {
     pub(in crate::cluster) owners: BTreeMap<String, String>,
     /// When the newest version of each dataset last changed.
     pub(in crate::cluster) updated: BTreeMap<String, WallMs>,
+    /// When each earlier version of a dataset became its newest one, as far as that is known.
+    #[serde(default)]
+    pub(in crate::cluster) added: BTreeMap<(String, Digest), WallMs>,
 }
 
 impl Library {
@@ -57,6 +60,13 @@ impl Library {
     /// Dataset names with their versions, oldest first.
     pub fn datasets(&self) -> &BTreeMap<String, Vec<Digest>> {
         &self.datasets
+    }
+
+    /// When a version was added to a dataset, if that is known.
+    pub fn added(&self, name: &str, version: Digest) -> Option<WallMs> {
+        let is_newest = self.datasets.get(name)?.last() == Some(&version);
+        let earlier = self.added.get(&(name.to_owned(), version)).copied();
+        earlier.or_else(|| self.updated(name).filter(|_| is_newest))
     }
 
     /// The name of the token that has created a dataset.
@@ -114,6 +124,10 @@ impl Library {
         let versions = self.datasets.entry(name.clone()).or_default();
         let changed = versions.last() != Some(&version);
         if changed {
+            if let Some((last, since)) = versions.last().zip(self.updated.get(&name)) {
+                self.added.insert((name.clone(), *last), *since);
+            }
+            self.added.remove(&(name.clone(), version));
             versions.retain(|v| *v != version);
             versions.push(version);
             self.updated.insert(name.clone(), at);
@@ -155,6 +169,7 @@ impl Library {
     pub(in crate::cluster) fn delete_versions(&mut self, name: &str, versions: &[Digest]) {
         for version in versions {
             self.sources.remove(&(name.to_owned(), *version));
+            self.added.remove(&(name.to_owned(), *version));
             if !self.is_shared(name, *version) {
                 let manifest = self.version(*version);
                 let files = manifest.iter().flat_map(|manifest| &manifest.files);

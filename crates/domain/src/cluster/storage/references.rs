@@ -34,7 +34,7 @@ fn library_blobs(library: &Library) -> Vec<Digest> {
     let Library {
         segments, artifacts,
         versions: _, prepared: _, // `dataset_files` reads these
-        datasets: _, blobs: _, sources: _, newest: _, owners: _, updated: _,
+        datasets: _, blobs: _, sources: _, newest: _, owners: _, updated: _, added: _,
     } = library;
     let artifacts = artifacts.values().flat_map(|named| named.values()).map(|Artifact { blob, added: _ }| blob);
     let blobs = segments.values().chain(artifacts).map(|blob| blob.digest);
