@@ -72,7 +72,7 @@ def test_values_do_not_depend_on_the_settings_of_the_server(server, postgres):
         "1 / 3::float8 as share, 1.5::money as price, true as paid, false as paid, null::bool as known, '1,5' as text"
     )
     server.run("dataset", "add", postgres.url.removesuffix("postgres") + "odd", "--query", query, "--name", "odd")
-    expected = ["1", "1738540800", "1738544400", "129600", repr(1 / 3), "1.5", "true", "false", "", "1,5"]
+    expected = ["1", "2025-02-03", "2025-02-03 01:00:00", "129600", repr(1 / 3), "1.5", "true", "false", "", "1,5"]
     assert list(rows(server, "odd")[0].values()) == expected
 
 

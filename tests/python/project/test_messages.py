@@ -19,6 +19,7 @@ COMMANDS_OF = {
     "cli/src/connect": ["run", "up"],
     "cli/src/dataset": ["dataset add", "dataset diff"],
     "cli/src/fleet/hours.rs": ["queue"],
+    "crates/data/src/source/text.rs": ["dataset add", "predict"],
     "crates/domain/src/view/steps.rs": ["run"],
     "crates/program/src/start/in_place.rs": ["run"],
     "cli/src/fleet/temporary.rs": ["worker"],

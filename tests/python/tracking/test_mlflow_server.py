@@ -318,7 +318,8 @@ with mlflow.start_run():
 
 def test_a_script_in_place_is_ranked_and_its_nested_runs_are_sent_below_its_trial(folder, mlflow):
     (folder.path / "code/train.py").write_text(NESTED)
-    spec = folder.program("nested", [1], workdir="here")
+    search = {"objective": {"metric": "loss", "goal": "minimize"}}
+    spec = folder.spec("nested", command=[sys.executable, "train.py"], workdir="here", search=search)
     document = folder.json("run", spec, "--mlflow", mlflow.url, MLFLOW_TRACKING_URI=mlflow.url)
     assert document["best"]["value"] == 0.15
 

@@ -56,7 +56,9 @@ def test_a_trial_is_described_annotated_and_repeated(project: Project, page: Any
     page.get_by_text("Add a note").click()
     page.get_by_label("Note", exact=True).fill("<b>for the paper</b>")
     page.get_by_role("button", name="Save note").click()
-    expect(card(page, "Tags and note")).to_contain_text(re.compile("<b>for the paper</b>teamred.Add tag"))
+    expect(card(page, "Tags and note")).to_contain_text(
+        re.compile(r"<b>for the paper</b>repeat_of\S+/0.teamred.Add tag")
+    )
 
 
 def test_compare_shows_the_code_and_keeps_best_and_last_apart(project: Project, page: Any) -> None:

@@ -22,6 +22,7 @@ export function parameter(value) {
 }
 
 /** A program's output without the codes for a terminal's colours and cursor. */
+// oxlint-disable-next-line no-control-regex
 export const plain = (output) => output.replaceAll(/\x1b\[[0-?]*[ -/]*[@-~]/g, "");
 
 export const count = (n, what) => `${n.toLocaleString("en")} ${what}${n === 1 ? "" : "s"}`;
