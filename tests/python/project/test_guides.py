@@ -3,6 +3,7 @@
 import csv
 import json
 import re
+import shlex
 import shutil
 import signal
 import sys
@@ -104,6 +105,33 @@ def test_a_script_is_tuned_here_and_on_a_fleet_that_loses_a_worker(with_pytorch,
     assert continued["from_step"] > 0
     assert trials[0]["value"] == undisturbed["value"]
     assert reader.path("best.pt").stat().st_size > 1000
+
+
+def test_a_hydra_project_gets_its_overrides(with_pytorch):
+    reader = with_pytorch
+    reader.open("docs/guides/hydra.md", {"0.01, 0.1]": "0.1]"})
+    reader.follow()
+    [narrow, _] = document(reader, "trial list last")
+    by_hand = reader.run("python3 train.py optimizer.lr=0.1 model.width=16")
+    assert narrow["value"] == min(map(float, re.findall(r"val_loss (\S+)", by_hand)))
+
+
+TINY_MODEL = """
+import sys, transformers as t
+t.ByT5Tokenizer().save_pretrained(sys.argv[1])
+shape = dict(vocab_size=384, hidden_size=16, intermediate_size=16, num_hidden_layers=1, num_attention_heads=2)
+t.LlamaForCausalLM(t.LlamaConfig(**shape)).save_pretrained(sys.argv[1])
+"""
+
+
+def test_a_script_with_peft_leaves_the_adapters_of_its_best_value(with_pytorch, tmp_path):
+    reader, tiny = with_pytorch, tmp_path / "tiny"
+    reader.run(f"python3 -c {shlex.quote(TINY_MODEL)} {tiny}")
+    reader.open("docs/guides/peft.md", {"HuggingFaceTB/SmolLM2-135M-Instruct": str(tiny), "1e-3, 3e-3]": "3e-3]"})
+    reader.follow()
+    history = json.loads(reader.path("adapter/trainer_state.json").read_text())["log_history"]
+    assert history[-1]["eval_loss"] == pytest.approx(document(reader, "trial show best")["value"], rel=1e-3)
+    assert reader.path("adapter/adapter_model.safetensors").exists()
 
 
 def test_a_search_is_widened_and_its_winner_confirmed(reader):
