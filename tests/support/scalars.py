@@ -27,11 +27,13 @@ def read(*folders):
 
 def check_metrics(bonfire, trial, scalars, names):
     """`names`: the metric for each `RUN:TAG`. The trial must have no others."""
+
+    def shown(value):
+        """JSON has null for NaN and infinity."""
+        return numpy.float32(value) if value is not None and math.isfinite(value) else None
+
     found = {}
     for point in json.loads(bonfire("trial", "metrics", trial, "-o", "json")):
-        found.setdefault(point["key"], []).append((point["step"], numpy.float32(point["value"])))
-    expected = {
-        name: [(step, numpy.float32(value)) for step, value in scalars[tag] if math.isfinite(value)]
-        for tag, name in names.items()
-    }
+        found.setdefault(point["key"], []).append((point["step"], shown(point["value"])))
+    expected = {name: [(step, shown(value)) for step, value in scalars[tag]] for tag, name in names.items()}
     assert found == expected, trial
