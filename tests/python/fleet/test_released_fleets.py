@@ -24,7 +24,8 @@ NOT_STORED = [
 # These steps have kept the trials of earlier sweeps. Released versions showed the trials, but not their metrics.
 KEPT_METRICS = r"/v1/sweeps/(fit|report|tune)-kay/metrics "
 NO_EFFECT = "train.small_categories"
-NEW_TAGS = ["bonfire.excluded", "bonfire.pauses"]
+# Runs get these now. The last three are tags of their sweeps.
+NEW_TAGS = ["bonfire.excluded", "bonfire.pauses", "season", "refit_of", "repeat_of"]
 # What some directories only get when they open.
 NEW_MEMBER = r"/v1/fleet \.nodes\[0\]\.node"
 NEW_EXPERIMENTS = r"/v1/experiments \[[0-8]\]\.id|/v1/runs\?experiment=\d{13} "
