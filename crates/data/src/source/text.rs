@@ -1,7 +1,7 @@
 //! Opens a text file: decompresses it if needed, and converts it to UTF-8. `encoding_rs_io` would
 //! replace invalid bytes in silence, where we name their line.
 
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Chain, Cursor, Read};
 use std::path::Path;
 
 use bonfire_store::Decompressed;
@@ -14,12 +14,12 @@ use crate::signature::{self, Family};
 /// Bytes decoded at a time.
 const CHUNK: usize = 1 << 16;
 /// Bytes at the beginning that show whether the file is a text.
-const DETECTION_BYTES: usize = 1 << 10;
+const DETECTION_BYTES: u64 = 1 << 10;
 
 /// The content of a text file as UTF-8, without a byte order mark.
 pub(super) struct TextFile {
     pub is_empty: bool,
-    source: BufReader<Decompressed<BufReader<HashedFile>>>,
+    source: Chain<Cursor<Vec<u8>>, BufReader<Decompressed<BufReader<HashedFile>>>>,
     decoder: Decoder,
     log: ImportLog,
     /// Decoded text, and how much of it has been read.
@@ -52,8 +52,10 @@ impl TextFile {
         let mut file = BufReader::with_capacity(CHUNK, file);
         let outer = signature::recognise(file.fill_buf().map_err(failed)?);
         let mut source = BufReader::with_capacity(CHUNK, Decompressed::new(file).map_err(failed)?);
-        let start = source.fill_buf().map_err(failed)?;
-        let start = &start[..start.len().min(DETECTION_BYTES)];
+        let mut first_bytes = Vec::new();
+        let mut beginning = source.by_ref().take(DETECTION_BYTES);
+        beginning.read_to_end(&mut first_bytes).map_err(failed)?;
+        let start = first_bytes.as_slice();
         let is_empty = start.is_empty();
 
         if let Some(found) = signature::recognise(start) {
@@ -86,7 +88,7 @@ impl TextFile {
 
         Ok(TextFile {
             is_empty,
-            source,
+            source: Cursor::new(first_bytes).chain(source),
             decoder: encoding.unwrap_or(UTF_8).new_decoder(),
             log,
             text: String::new(),
