@@ -17,8 +17,10 @@ pub(crate) struct Caller {
 impl Caller {
     /// See [`user`].
     pub(crate) fn user(&self) -> Option<&str> {
-        let is_token = matches!(self.principal, Principal::Token(_));
-        self.name.as_deref().filter(|_| is_token)
+        match self.principal {
+            Principal::Token(_) => self.name.as_deref(),
+            _ => None,
+        }
     }
 
     /// Whether this caller may change a sweep or a run of this owner.

@@ -211,7 +211,7 @@ async fn propose_steps(
         }
 
         let is_edit = matches!(step, ChangeStep::Edit(_));
-        // The audit log says who has paused a sweep. So once it has names, it needs each pause.
+        // A sweep's reason names the last pause in the audit log, so later pauses must be logged.
         let is_shared_pause = was_paused_by_name && *step == ChangeStep::Sweep(SweepAction::Pause);
         let proposed = match plan.command {
             // Unlike other actions, these record their author even if the token has no name.

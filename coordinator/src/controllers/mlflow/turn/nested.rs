@@ -33,9 +33,11 @@ impl Target {
             .history
             .last()
             .and_then(|attempt| attempt.ended.as_ref());
-        let trial_end = last_end
-            .filter(|_| trial.state != TrialState::Running)
-            .map(|(at, _)| milliseconds(*at));
+        let trial_end = if trial.state == TrialState::Running {
+            None
+        } else {
+            last_end.map(|(at, _)| milliseconds(*at))
+        };
 
         let mut has_sent = false;
         let mut parents = VecDeque::from([(own_id.clone(), own_key.clone())]);
