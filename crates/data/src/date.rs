@@ -67,8 +67,10 @@ impl DateTexts {
 
     /// As [`PossibleFormats::choose`]. `None` unless at least half of the texts are dates.
     pub fn choose(&self, day_first: Option<bool>) -> Option<(DateFormat, bool)> {
-        let format = self.formats.choose(day_first);
-        format.filter(|_| self.dates >= self.others)
+        if self.dates < self.others {
+            return None;
+        }
+        self.formats.choose(day_first)
     }
 
     /// Notes for new rows with these dates.

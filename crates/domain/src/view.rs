@@ -418,9 +418,11 @@ pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
         limit: trials_max(sweep),
         added,
         done: done(sweep),
-        planned: trials_max(sweep)
-            .filter(|_| !sweep.spec.kind().is_internal())
-            .map(|limit| limit.saturating_add(added)),
+        planned: if sweep.spec.kind().is_internal() {
+            None
+        } else {
+            trials_max(sweep).map(|limit| limit.saturating_add(added))
+        },
         actions: Vec::new(),
         external: sweep.spec.is_external(),
         started: time_text(sweep.started),

@@ -145,12 +145,12 @@ impl Client {
             return Ok(response);
         }
 
-        let may_pause = [
-            StatusCode::TOO_MANY_REQUESTS,
-            StatusCode::SERVICE_UNAVAILABLE,
-        ]
-        .contains(&status);
-        let pause = retry_after(response.headers(), SystemTime::now()).filter(|_| may_pause);
+        let pause = match status {
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
+                retry_after(response.headers(), SystemTime::now())
+            }
+            _ => None,
+        };
         if let Some(pause) = pause {
             let mut end = self.not_before();
             *end = (*end).max(Instant::now() + pause);

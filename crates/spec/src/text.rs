@@ -19,10 +19,10 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
 /// Converts a spec that begins with a byte order mark. Anything else stays as it is, for the check
 /// of the spec, which names the place of a problem.
 pub fn to_utf8(bytes: Vec<u8>) -> Vec<u8> {
-    Encoding::for_bom(&bytes)
-        .filter(|_| bytes.len() <= crate::spec::TEXT_BYTES_MAX)
-        .and_then(|_| decode(&bytes).ok())
-        .map_or(bytes, String::into_bytes)
+    if bytes.len() > crate::spec::TEXT_BYTES_MAX || Encoding::for_bom(&bytes).is_none() {
+        return bytes;
+    }
+    decode(&bytes).ok().map_or(bytes, String::into_bytes)
 }
 
 #[cfg(test)]

@@ -51,11 +51,11 @@ pub fn date_columns(
 
 impl DatePrecision {
     fn of(seconds: f64) -> DatePrecision {
-        let time = DateTime::from_timestamp(seconds as i64, 0).filter(|_| seconds.is_finite());
+        let time = DateTime::from_timestamp(seconds as i64, 0);
         // A time from Parquet was rounded once. In one from a text, the time of day was added.
         let round = |seconds: f64| (seconds * 1e6).round() / 1e6;
         let midnight = (seconds / 86_400.0).floor() * 86_400.0;
-        if time.is_none_or(|time| !(1000..=9999).contains(&time.year())) {
+        if seconds.is_nan() || time.is_none_or(|time| !(1000..=9999).contains(&time.year())) {
             DatePrecision::Numbers
         } else if seconds % 86_400.0 == 0.0 {
             DatePrecision::Days

@@ -34,7 +34,10 @@ fn newest_glibc(header: &FileHeader64<LittleEndian>, file: &[u8]) -> Option<(u16
             .vna_flags
             .get(LittleEndian)
             .contains(elf::VER_FLG_WEAK);
-        Platform::parse_version(name.strip_prefix("GLIBC_")?).filter(|_| !is_weak)
+        if is_weak {
+            return None;
+        }
+        Platform::parse_version(name.strip_prefix("GLIBC_")?)
     });
     required.max()
 }

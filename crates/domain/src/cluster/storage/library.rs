@@ -65,8 +65,10 @@ impl Library {
     /// When a version was added to a dataset, if that is known.
     pub fn added(&self, name: &str, version: Digest) -> Option<WallMs> {
         let is_newest = self.datasets.get(name)?.last() == Some(&version);
-        let earlier = self.added.get(&(name.to_owned(), version)).copied();
-        earlier.or_else(|| self.updated(name).filter(|_| is_newest))
+        match self.added.get(&(name.to_owned(), version)) {
+            None if is_newest => self.updated(name),
+            added => added.copied(),
+        }
     }
 
     /// The name of the token that has created a dataset.
