@@ -9,10 +9,11 @@ use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use bonfire_proto::tls::SERVER_NAME;
+use parking_lot::{Mutex, MutexGuard};
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -126,7 +127,7 @@ struct Resolver(Mutex<Certificates>);
 
 impl Resolver {
     fn lock(&self) -> MutexGuard<'_, Certificates> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,13 +2,14 @@
 //! nor the replies are stored.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bonfire_domain::messages::order::Order;
 use bonfire_domain::messages::stacks::{MemberStacks, ProcessStack, StacksDocument, StacksReply};
 use bonfire_domain::view::selector;
 use bonfire_domain::{AttemptId, Cluster, WorkerId};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -36,21 +37,17 @@ impl StackRequests {
     /// Delivers a worker's reply to the waiting request. Drops the reply if no request waits for
     /// it.
     pub(crate) fn answer(&self, worker: WorkerId, reply: StacksReply) {
-        if let Some(sender) = self.lock().remove(&(worker, reply.request)) {
+        if let Some(sender) = self.0.lock().remove(&(worker, reply.request)) {
             let _ = sender.send(reply.processes);
         }
     }
 
     fn add(&self, worker: WorkerId, request: u64) -> oneshot::Receiver<Vec<ProcessStack>> {
         let (sender, answer) = oneshot::channel();
-        let mut pending = self.lock();
+        let mut pending = self.0.lock();
         pending.retain(|_, sender| !sender.is_closed());
         pending.insert((worker, request), sender);
         answer
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PendingStackRequests> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -8,7 +8,7 @@ mod outputs;
 mod role;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
 use bonfire_consensus::{
     DiskLog, Host, HostConfig, Input as HostInput, LogDone, LogError, LogThread, Output, Recovered,
@@ -16,6 +16,7 @@ use bonfire_consensus::{
 use bonfire_domain::leader::{self, Leader, LeaderConfig, Time};
 use bonfire_domain::messages::effect::Effect;
 use bonfire_domain::{Digest, WorkerId};
+use parking_lot::RwLock;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::event_logger::EventLogger;
@@ -495,11 +496,9 @@ impl MainLoop {
     /// Tells other parts of the coordinator about the new state.
     fn publish_state(&self) {
         let blobs = self.host.machine().cluster().library().blobs();
-        let has_changed =
-            *self.marked_blobs.read().unwrap_or_else(|e| e.into_inner()) != *blobs.marked_blobs();
+        let has_changed = *self.marked_blobs.read() != *blobs.marked_blobs();
         if has_changed {
-            *self.marked_blobs.write().unwrap_or_else(|e| e.into_inner()) =
-                blobs.marked_blobs().clone();
+            *self.marked_blobs.write() = blobs.marked_blobs().clone();
         }
 
         self.applied_index.send_replace(self.host.applied());

@@ -14,8 +14,8 @@ mod timed_log;
 mod waiting_clients;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, RwLock};
 
 use bonfire_domain::cluster::{Cluster, audit_entry_of};
 use bonfire_domain::dataset::BlobRef;
@@ -24,6 +24,7 @@ use bonfire_domain::messages::effect::Effect;
 use bonfire_domain::stored;
 use bonfire_domain::view::selector;
 use bonfire_domain::{Digest, SweepId};
+use parking_lot::RwLock;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::access::caller::caller;
@@ -235,10 +236,7 @@ impl App {
 
     /// Whether a blob is being deleted. Such a blob counts as missing.
     pub(crate) fn is_marked_for_deletion(&self, digest: Digest) -> bool {
-        self.marked_blobs
-            .read()
-            .unwrap_or_else(|e| e.into_inner())
-            .contains(&digest)
+        self.marked_blobs.read().contains(&digest)
     }
 
     pub(crate) fn attempts(&self) -> &Attempts {

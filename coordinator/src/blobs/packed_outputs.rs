@@ -4,11 +4,12 @@
 use std::collections::VecDeque;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::outputs::{FileManifest, ManifestFile, Span};
+use parking_lot::Mutex;
 
 use super::Blobs;
 use super::store::Area;
@@ -48,11 +49,7 @@ impl Blobs {
             ))
         })?;
 
-        let mut cache = self
-            .manifests
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.manifests.0.lock();
         let mut file_count = 0;
         cache.push_front(CachedManifest {
             digest: blob.digest,
@@ -66,11 +63,7 @@ impl Blobs {
     }
 
     fn cached_manifest(&self, digest: Digest) -> Option<Arc<FileManifest>> {
-        let cache = self
-            .manifests
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let cache = self.manifests.0.lock();
         let cached = cache.iter().find(|cached| cached.digest == digest)?;
         Some(Arc::clone(&cached.manifest))
     }

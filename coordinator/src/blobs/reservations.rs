@@ -2,10 +2,11 @@
 //! starts without reservations.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::AttemptId;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Outputs leave a tenth of the disk free for the log, metrics and checkpoints, but no more than
 /// this many bytes.
@@ -70,7 +71,7 @@ impl Reservations {
     }
 
     fn unexpired(&self, now: Instant) -> MutexGuard<'_, BTreeMap<AttemptId, Reservation>> {
-        let mut reservations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reservations = self.0.lock();
         reservations.retain(|_, reservation| {
             let age = now - reservation.reserved_at;
             age.as_secs() < 60 + reservation.bytes / BYTES_PER_SECOND_MIN

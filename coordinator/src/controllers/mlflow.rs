@@ -15,7 +15,7 @@ mod turn;
 mod values;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bonfire_domain::cluster::{Cluster, Sweep};
 use bonfire_domain::messages::command::Command;
@@ -24,6 +24,7 @@ use bonfire_domain::model::mlflow::MlflowRecord;
 use bonfire_domain::view::MlflowDocument;
 use bonfire_domain::{SweepId, WallMs};
 use bonfire_mlflow::Failure;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::app::{App, AppError};
@@ -84,10 +85,6 @@ struct SweepStatus {
     refused: Vec<String>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Mlflow {
     pub(crate) fn new(parts: MlflowParts) -> Mlflow {
         Mlflow {
@@ -140,7 +137,7 @@ impl Mlflow {
         };
         self.store_record(id, record).await?;
 
-        lock(&self.requested).insert(id, is_known_to_server);
+        self.requested.lock().insert(id, is_known_to_server);
         self.update_status(id, |status| status.failure = None);
         Ok(name)
     }
@@ -175,7 +172,7 @@ impl Mlflow {
     }
 
     fn update_status(&self, id: SweepId, change: impl FnOnce(&mut SweepStatus)) {
-        change(lock(&self.statuses).entry(id).or_default());
+        change(self.statuses.lock().entry(id).or_default());
     }
 
     /// Why a sweep is not sent at present. A server that hangs is reported before the timeout.
@@ -199,7 +196,7 @@ impl Mlflow {
 
         let batches = self.parts.tracker.count_batches(Some(id)).await.ok()?;
         let revision = sweep.results_revision(batches.iter().map(|(_, count)| count).sum());
-        let is_requested = lock(&self.requested).contains_key(&id);
+        let is_requested = self.requested.lock().contains_key(&id);
         let is_settled = revision.is_some() && revision == record.sent && !is_requested;
         let mut document = MlflowDocument {
             complete: is_settled && record.refused.is_empty(),
@@ -215,7 +212,7 @@ impl Mlflow {
         if is_settled {
             document.unsent_trials = Some(0);
         } else if document.sending {
-            let status = lock(&self.statuses).get(&id).cloned().unwrap_or_default();
+            let status = self.statuses.lock().get(&id).cloned().unwrap_or_default();
             document.problem = self.failure_of(&status).map(|failure| failure.text);
             document.page = status.page.or(document.page);
             document.unsent_trials = status.unsent_trials;
@@ -229,7 +226,7 @@ impl Mlflow {
     /// For Prometheus: what the server lacks of each sweep.
     pub(crate) fn unsent_runs(&self) -> Vec<UnsentRuns> {
         let mut unsent = Vec::new();
-        for status in lock(&self.statuses).values() {
+        for status in self.statuses.lock().values() {
             let waiting = status.unsent_trials.unwrap_or(0) + u32::from(status.is_parent_unsent);
             let refused = u32::try_from(status.refused.len()).unwrap_or(u32::MAX);
             let failure = self.failure_of(status);

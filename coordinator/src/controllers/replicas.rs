@@ -5,10 +5,11 @@ mod route;
 mod silence;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bonfire_domain::AttemptId;
 use bonfire_domain::leader::deployment::{Announced, SILENCE_MS_MAX};
+use parking_lot::Mutex;
 
 pub(crate) use self::route::Route;
 use self::route::Traffic;
@@ -74,16 +75,6 @@ impl Replicas {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, ReportsByDeployment> {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn hang_detector(&self) -> MutexGuard<'_, HangDetector> {
-        self.hang_detector
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Which servers of a deployment are ready, and which servers hang.
     pub(crate) fn announced(&self, deployment: &str, now: u64) -> Announced {
         let attempts = self
@@ -94,7 +85,7 @@ impl Replicas {
             .collect();
         Announced {
             attempts,
-            hanging: self.hang_detector().hanging(now),
+            hanging: self.hang_detector.lock().hanging(now),
             is_complete: self.listening_since + SILENCE_MS_MAX <= now,
         }
     }
@@ -102,10 +93,12 @@ impl Replicas {
     /// Records the report of a server.
     pub(crate) fn update(&self, deployment: &str, mut replica: Replica, now: u64) {
         if let Some(attempt) = replica.attempt {
-            self.hang_detector().record_report(attempt, replica.leaves);
+            self.hang_detector
+                .lock()
+                .record_report(attempt, replica.leaves);
         }
 
-        let mut by_deployment = self.lock();
+        let mut by_deployment = self.reports.lock();
         let reports = by_deployment.entry(deployment.to_owned()).or_default();
         reports.retain(|_, report| report.is_current(now));
         replica.is_steady = reports
@@ -126,7 +119,7 @@ impl Replicas {
 
     /// Removes a server that does not respond.
     pub(crate) fn remove(&self, deployment: &str, address: &str) {
-        if let Some(reports) = self.lock().get_mut(deployment) {
+        if let Some(reports) = self.reports.lock().get_mut(deployment) {
             reports.remove(address);
         }
     }
@@ -148,7 +141,7 @@ impl Replicas {
     }
 
     fn with_traffic<T>(&self, deployment: &str, change: impl FnOnce(&mut Traffic) -> T) -> T {
-        let mut by_deployment = self.traffic.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_deployment = self.traffic.lock();
         change(by_deployment.entry(deployment.to_owned()).or_default())
     }
 
@@ -162,7 +155,8 @@ impl Replicas {
 
     /// The last report of each running server of a deployment.
     fn current_reports(&self, deployment: &str, now: u64) -> Vec<Report> {
-        self.lock()
+        self.reports
+            .lock()
             .get(deployment)
             .into_iter()
             .flat_map(BTreeMap::values)

@@ -1,7 +1,7 @@
 //! Sends messages to webhooks: signs them, tries again, and reports what has not arrived.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use bonfire_domain::cluster::Cluster;
@@ -12,6 +12,7 @@ use bonfire_proto::backoff::BackoffSchedule;
 use bonfire_web::{Client, retry_after};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, Uri, header};
+use parking_lot::Mutex;
 use ring::hmac;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -95,7 +96,7 @@ impl Webhooks {
             let mut not_before = turn.lock().await;
             tokio::time::sleep_until(*not_before).await;
             let Err(failure) = self.post(&webhook.notify, bytes.clone()).await else {
-                self.addresses().failures.remove(&webhook.notify.url);
+                self.addresses.lock().failures.remove(&webhook.notify.url);
                 return Delivery::Accepted;
             };
             *not_before = Instant::now() + failure.retry_after.unwrap_or_default();
@@ -113,7 +114,7 @@ impl Webhooks {
     /// An alert for each address whose last message has not arrived, unless the sweep of that
     /// message is deleted.
     pub(super) fn failures(&self, cluster: &Cluster) -> Vec<AlertDocument> {
-        let mut addresses = self.addresses();
+        let mut addresses = self.addresses.lock();
         let failures = &mut addresses.failures;
         let exists = |name: &String| cluster.sweeps().any(|sweep| sweep.name == *name);
         failures.retain(|_, (time, alert)| {
@@ -163,7 +164,7 @@ impl Webhooks {
         // An error, because a command such as `run` only shows the errors of its coordinator.
         tracing::error!(host = host(url), reason = failure.detail, "{text}");
 
-        let failures = &mut self.addresses().failures;
+        let failures = &mut self.addresses.lock().failures;
         if failures.len() < FAILURES_MAX || failures.contains_key(url) {
             let alert = AlertDocument {
                 sweep: webhook.is_of_sweep.then(|| webhook.of.clone()),
@@ -174,17 +175,13 @@ impl Webhooks {
     }
 
     fn turn(&self, url: &str) -> Arc<Turn> {
-        let turns = &mut self.addresses().turns;
+        let turns = &mut self.addresses.lock().turns;
         turns.retain(|_, turn| turn.strong_count() > 0);
         turns.get(url).and_then(Weak::upgrade).unwrap_or_else(|| {
             let turn = Arc::new(Turn::new(Instant::now()));
             turns.insert(url.to_owned(), Arc::downgrade(&turn));
             turn
         })
-    }
-
-    fn addresses(&self) -> MutexGuard<'_, Addresses> {
-        self.addresses.lock().unwrap_or_else(|e| e.into_inner())
     }
 }
 

@@ -4,9 +4,11 @@
 //! Notices are conditions that may delay trials, although the coordinator is ready.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
+
+use parking_lot::RwLock;
 
 /// A notice is shown for this long after it was last set.
 const NOTICE_LIFETIME: Duration = Duration::from_secs(30);
@@ -53,28 +55,32 @@ impl Health {
     /// Records the problem of a component. Returns true if the component had no problem before, so
     /// that the caller logs only new problems.
     pub(crate) fn set_problem(&self, component: Component, problem: impl Into<String>) -> bool {
-        self.write().insert(component, problem.into()).is_none()
+        self.problems
+            .write()
+            .insert(component, problem.into())
+            .is_none()
     }
 
     /// Removes the problem of a component. Returns true if there was one.
     pub(crate) fn clear_problem(&self, component: Component) -> bool {
         // Usually there is no problem, and a shared lock is enough.
-        self.read().contains_key(&component) && self.write().remove(&component).is_some()
+        self.problems.read().contains_key(&component)
+            && self.problems.write().remove(&component).is_some()
     }
 
     pub(crate) fn is_ready(&self) -> bool {
-        self.read().is_empty()
+        self.problems.read().is_empty()
     }
 
     /// The problems, one per line; `None` if there are none.
     pub(crate) fn problems(&self) -> Option<String> {
-        let problems: Vec<String> = self.read().values().cloned().collect();
+        let problems: Vec<String> = self.problems.read().values().cloned().collect();
         (!problems.is_empty()).then(|| problems.join("\n"))
     }
 
     /// What cannot be written because the disk is full, with the remedy.
     pub(crate) fn full_disk(&self) -> Option<String> {
-        let problems = self.read();
+        let problems = self.problems.read();
         let problem = problems
             .get(&Component::Log)
             .or(problems.get(&Component::Tracker));
@@ -94,7 +100,7 @@ impl Health {
             self.store_failures.fetch_add(1, Ordering::Relaxed);
         }
 
-        let mut notices = self.notices.write().unwrap_or_else(|e| e.into_inner());
+        let mut notices = self.notices.write();
         let record = NoticeRecord {
             last_set: Instant::now(),
             text: text.into(),
@@ -106,7 +112,7 @@ impl Health {
 
     /// Whether a notice is shown now.
     pub(crate) fn has_notice(&self, notice: Notice) -> bool {
-        let notices = self.notices.read().unwrap_or_else(|e| e.into_inner());
+        let notices = self.notices.read();
         notices
             .get(&notice)
             .is_some_and(|record| record.last_set.elapsed() < NOTICE_LIFETIME)
@@ -118,21 +124,12 @@ impl Health {
 
     /// The notices that are shown at this time.
     pub(crate) fn notices(&self, now: Instant) -> Vec<String> {
-        let notices = self.notices.read().unwrap_or_else(|e| e.into_inner());
+        let notices = self.notices.read();
         notices
             .values()
             .filter(|record| now.duration_since(record.last_set) < NOTICE_LIFETIME)
             .map(|record| record.text.clone())
             .collect()
-    }
-
-    // The lock is used even after a panic of its last owner, because the map is always complete.
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Component, String>> {
-        self.problems.read().unwrap_or_else(|e| e.into_inner())
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<Component, String>> {
-        self.problems.write().unwrap_or_else(|e| e.into_inner())
     }
 }
 

@@ -2,11 +2,12 @@
 //! follower. A journal is *sealed* once its reports are packed into a segment.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bonfire_domain::Cluster;
 use bonfire_domain::model::metric::ReportBatch;
 use bonfire_store::{Journal, StoreError, journal};
+use parking_lot::Mutex;
 
 use crate::tracking::tracker::{journals, remove_journal, unsealed};
 
@@ -36,17 +37,13 @@ impl FollowerJournals {
         }))
     }
 
-    fn state(&self) -> MutexGuard<'_, JournalState> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn dir(&self) -> &Path {
         &self.0.dir
     }
 
     /// Sets whether reports are refused.
     pub(super) fn set_closed(&self, is_closed: bool) {
-        *self.state() = JournalState {
+        *self.0.state.lock() = JournalState {
             is_closed,
             open: None,
         };
@@ -66,7 +63,7 @@ impl FollowerJournals {
         cluster: &Cluster,
         is_from_leader: impl FnOnce() -> bool,
     ) -> Result<bool, StoreError> {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         // This is checked under the lock. Otherwise the next leader could already have read the
         // journals, and would miss these reports.
         if state.is_closed || !is_from_leader() {
@@ -114,7 +111,7 @@ impl FollowerJournals {
 
     /// All copied reports that are not in a segment yet. Blocks on the disk.
     pub(super) fn all(&self, cluster: &Cluster) -> Result<Vec<ReportBatch>, StoreError> {
-        let state = self.state();
+        let state = self.0.state.lock();
         let dir = &self.0.dir;
         if !dir.exists() {
             return Ok(Vec::new());

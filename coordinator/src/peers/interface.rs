@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Path, Request, State};
@@ -18,6 +18,7 @@ use bonfire_domain::{Cluster, Digest};
 use bonfire_store::LocalBlobs;
 use bytes::Bytes;
 use http::StatusCode;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::io::ReaderStream;
@@ -126,20 +127,16 @@ impl PeerServer {
     }
 
     pub(super) fn nodes(&self) -> Coordinators {
-        self.0
-            .nodes
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.nodes.read().clone()
     }
 
     pub(super) fn set_nodes(&self, nodes: Coordinators) {
-        *self.0.nodes.write().unwrap_or_else(PoisonError::into_inner) = nodes;
+        *self.0.nodes.write() = nodes;
     }
 
     /// Sets the handle to the main loop, or `None` while there is none.
     pub(super) fn set_app(&self, app: Option<(App, LeaderWatch)>) {
-        *self.0.app.write().unwrap_or_else(PoisonError::into_inner) = app;
+        *self.0.app.write() = app;
     }
 
     pub(super) fn has_state(&self) -> bool {
@@ -155,7 +152,7 @@ impl PeerServer {
     }
 
     fn app(&self) -> Option<App> {
-        let app = self.0.app.read().unwrap_or_else(PoisonError::into_inner);
+        let app = self.0.app.read();
         app.as_ref().map(|(app, _)| app.clone())
     }
 
@@ -167,7 +164,7 @@ impl PeerServer {
 
     /// Whether the given coordinator is the leader, as far as this coordinator knows.
     fn is_leader(&self, node: u64) -> bool {
-        let app = self.0.app.read().unwrap_or_else(PoisonError::into_inner);
+        let app = self.0.app.read();
         app.as_ref()
             .is_some_and(|(_, leader)| *leader.borrow() == Some(node))
     }
@@ -302,12 +299,7 @@ async fn receive_chunk(
         return StatusCode::FORBIDDEN;
     }
 
-    let added = peer_server
-        .0
-        .partial_messages
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .add(from, body);
+    let added = peer_server.0.partial_messages.lock().add(from, body);
 
     match (added, peer_server.app()) {
         (Err(error @ ChunkError::TooLarge(_)), _) => {

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bonfire_domain::Digest;
@@ -15,6 +15,7 @@ use bonfire_proto::blobs::HttpClient;
 use bonfire_proto::client::{ClientError, Fleet};
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -168,7 +169,7 @@ impl Replicator {
     /// Like [`Replicator::copy_blob`], for an upload that a command will refer to.
     pub(crate) async fn copy_upload(&self, digest: Digest, path: PathBuf) -> bool {
         let is_copied = self.copy_blob(BlobStore::Fleet, digest, path).await;
-        let mut recent_uploads = self.recent_uploads();
+        let mut recent_uploads = self.0.recent_uploads.lock();
         if is_copied {
             recent_uploads.insert(digest);
         }
@@ -178,15 +179,8 @@ impl Replicator {
     /// Removes from `digests` the blobs that [`Replicator::copy_upload`] has already copied to a
     /// majority. Each upload is only remembered until the first such call that names it.
     pub(crate) fn remove_already_copied(&self, digests: &mut BTreeSet<Digest>) {
-        let mut recent_uploads = self.recent_uploads();
+        let mut recent_uploads = self.0.recent_uploads.lock();
         digests.retain(|digest| !recent_uploads.remove(digest));
-    }
-
-    fn recent_uploads(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
-        self.0
-            .recent_uploads
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Copies reports to the other coordinators. Returns whether a majority has them.

@@ -7,13 +7,14 @@ mod writer;
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bonfire_domain::Digest;
 use bonfire_records::{RunsError, Write, WriteResult};
 use bonfire_store::{LocalBlobs, StoreError};
+use parking_lot::Mutex;
 use rusqlite::Connection;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -129,17 +130,11 @@ impl Runs {
         })
     }
 
-    fn replication(&self) -> MutexGuard<'_, Replication> {
-        self.replication
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// From now on, changes go through the log of the group of coordinators.
     ///
     /// - `app`: `None` if this coordinator does not lead. Changes are then refused.
     pub(crate) fn replicate(&self, app: Option<App>) {
-        *self.replication() = Replication {
+        *self.replication.lock() = Replication {
             is_enabled: true,
             app,
             waiting: HashMap::new(),
@@ -178,7 +173,7 @@ impl Runs {
             tracing::error!(index, "a log entry for the database of runs cannot be read");
             return;
         };
-        let reply = self.replication().waiting.remove(&id);
+        let reply = self.replication.lock().waiting.remove(&id);
         let write = Box::new(write);
         let index = Some(index);
         let request = WriterRequest::Write {
@@ -197,7 +192,7 @@ impl Runs {
             .await
             .map_err(|_| interrupted())?;
         answer.await.map_err(|_| interrupted())??;
-        *self.readers.lock().unwrap_or_else(PoisonError::into_inner) = Readers::default();
+        *self.readers.lock() = Readers::default();
         Ok(())
     }
 
@@ -241,7 +236,7 @@ impl Runs {
 
         let (reply, answer) = oneshot::channel();
         let (is_enabled, app) = {
-            let replication = self.replication();
+            let replication = self.replication.lock();
             (replication.is_enabled, replication.app.clone())
         };
         if !is_enabled {
@@ -261,9 +256,9 @@ impl Runs {
         let id = getrandom::u64().map_err(|e| failed(e.to_string()))?;
         let entry = serde_json::to_vec(&(id, write)).map_err(|e| failed(e.to_string()))?;
 
-        self.replication().waiting.insert(id, reply);
+        self.replication.lock().waiting.insert(id, reply);
         if let Err(error) = app.append_runs_change(&entry).await {
-            self.replication().waiting.remove(&id);
+            self.replication.lock().waiting.remove(&id);
             return Err(failed(error.to_string()));
         }
         answer.await.map_err(|_| interrupted())?
@@ -274,21 +269,17 @@ impl Runs {
         &self,
         read: impl FnOnce(&Connection) -> Result<T, RunsError> + Send + 'static,
     ) -> Result<T, RunsError> {
-        let readers = self
-            .readers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let readers = self.readers.lock().clone();
         let path = self.path.clone();
 
         let task = spawn_blocking(move || {
-            let idle = readers.lock().unwrap_or_else(PoisonError::into_inner).pop();
+            let idle = readers.lock().pop();
             let connection = match idle {
                 Some(connection) => connection,
                 None => bonfire_records::open_reader(&path)?,
             };
             let result = read(&connection);
-            let mut idle = readers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut idle = readers.lock();
             idle.push(connection);
             result
         });

@@ -17,13 +17,14 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bonfire_spec::batch::Batch;
 use bonfire_spec::dataset::{BlobRef, PreparedManifest, PreparedPart};
 use bonfire_spec::id::Digest;
 use memmap2::Mmap;
+use parking_lot::Mutex;
 
 use crate::checksums::chunk_rows;
 use crate::error::DataError;
@@ -208,7 +209,7 @@ impl RemotePart {
                 bytes: downloaded?,
             });
             earlier.drain(..earlier.len().div_ceil(2)); // the older ones were for this window
-            let mut made = lock(&self.pieces);
+            let mut made = self.pieces.lock();
             made.retain(|piece| piece.strong_count() > 0);
             made.push(Arc::downgrade(&piece));
             drop(made);
@@ -219,10 +220,6 @@ impl RemotePart {
 
         Ok(())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct MappedRows {
@@ -272,7 +269,9 @@ impl RowStream {
     ) -> io::Result<RowStream> {
         let chunk_rows = chunk_rows(part.row_bytes());
         let window_rows = order.map_or(chunk_rows, |order| order.window_rows());
-        let earlier: Vec<Arc<MappedRows>> = lock(&part.pieces)
+        let earlier: Vec<Arc<MappedRows>> = part
+            .pieces
+            .lock()
             .iter()
             .filter_map(Weak::upgrade)
             .collect();

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::str::FromStr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bonfire_spec::dataset::InputShape;
 use bonfire_spec::spec::ModelSpec;
 use burn::module::{Module, ModuleMapper, Param};
 use burn::tensor::{Device, Tensor};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::device::half::Rounded;
 use crate::error::TrainError;
@@ -104,7 +104,7 @@ type Build =
 /// All registered models by name.
 fn registry() -> MutexGuard<'static, BTreeMap<String, Build>> {
     static REGISTRY: Mutex<BTreeMap<String, Build>> = Mutex::new(BTreeMap::new());
-    REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
+    REGISTRY.lock()
 }
 
 /// Makes a model available in this process under the name that specs use.

@@ -10,8 +10,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Builder;
 
 use bonfire_runtime::protocol::attach::{FromTrial, Open, PIECE_BYTES_MAX, Terminal, ToTrial};
@@ -19,6 +19,7 @@ use bonfire_runtime::protocol::frames::{BlobSocket, PART_BYTES_MAX, encode};
 use nix::fcntl::OFlag;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::pty;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use crate::activity::Activity;
@@ -69,7 +70,7 @@ impl AttachedClientConnection {
     /// Drops the message if the client has disconnected.
     pub fn send(&self, message: &FromTrial) {
         let mut frame = Vec::new();
-        let _guard = lock(&self.send_lock);
+        let _guard = self.send_lock.lock();
         let _ = encode(message, &mut frame).map(|()| (&self.stream).write_all(&frame));
     }
 
@@ -174,7 +175,7 @@ impl CommandConsole {
     ) -> io::Result<()> {
         client.send(&FromTrial::Ready);
         let console = Arc::clone(self);
-        let earlier = std::mem::replace(&mut *lock(&self.client), Arc::clone(&client));
+        let earlier = std::mem::replace(&mut *self.client.lock(), Arc::clone(&client));
         if !Arc::ptr_eq(&earlier, &client) {
             let _ = earlier.stream.shutdown(Shutdown::Both);
         }
@@ -187,11 +188,11 @@ impl CommandConsole {
                         .iter()
                         .for_each(|terminal| resize(terminal, rows, columns)),
                     ToTrial::Input(bytes) if bytes.is_empty() && console.terminal.is_none() => {
-                        *lock(&console.input) = None
+                        *console.input.lock() = None
                     }
                     ToTrial::Input(bytes) => {
                         // A command need not read its input.
-                        let _ = lock(&console.input).as_mut().map(|input| {
+                        let _ = console.input.lock().as_mut().map(|input| {
                             input.write_all(if bytes.is_empty() { &[CTRL_D] } else { &bytes })
                         });
                         client.send(&FromTrial::Taken);
@@ -244,7 +245,7 @@ impl CommandConsole {
     }
 
     fn client(&self) -> Arc<AttachedClientConnection> {
-        Arc::clone(&lock(&self.client))
+        Arc::clone(&self.client.lock())
     }
 }
 
@@ -263,8 +264,4 @@ fn resize(terminal: &File, ws_row: u16, ws_col: u16) {
             },
         )
     };
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,13 +8,14 @@ pub(super) mod link;
 pub(super) mod machines;
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bonfire_runtime::executor::inbox::Inbox;
 use bonfire_runtime::executor::trial::Trial;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use self::link::{MemberLink, decode, encode};
@@ -305,7 +306,7 @@ impl TeamHandle {
     }
 
     fn lock(&self) -> MutexGuard<'_, TeamStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        self.status.lock()
     }
 }
 

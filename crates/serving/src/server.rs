@@ -21,8 +21,8 @@ mod tls;
 mod traces;
 mod versions;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, RwLock};
 use std::time::Instant;
 
 use axum::extract::{DefaultBodyLimit, FromRequestParts, Path, Request, State};
@@ -34,6 +34,7 @@ use bonfire_client::api::Api;
 use bonfire_client::{Error, text};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
+use parking_lot::RwLock;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};

@@ -14,14 +14,6 @@ use bonfire_domain::dataset::DatasetManifest;
 
 use crate::remote::is_url;
 
-/// Whether a text is an address, or an existing folder or file. Otherwise it may be the name of a
-/// dataset.
-///
-/// - `base`: where a relative path begins.
-pub fn is_source(text: &str, base: &Path) -> bool {
-    is_url(text) || base.join(text).exists()
-}
-
 /// Imports a source for a submission. Returns the name of the dataset, and its new version.
 ///
 /// - `name`: if `None`, that of the source, with `-files` if a dataset of rows has it.

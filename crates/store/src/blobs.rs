@@ -11,11 +11,12 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
+use parking_lot::Mutex;
 
 use crate::Lock;
 use crate::StoreError;
@@ -79,7 +80,7 @@ impl LocalBlobs {
         let Some(bytes) = self.size(digest) else {
             return Ok(None);
         };
-        if self.verified().contains(&digest) {
+        if self.verified.lock().contains(&digest) {
             return Ok(Some(bytes));
         }
         let path = self.path(digest);
@@ -87,10 +88,6 @@ impl LocalBlobs {
         let read = check.hash.update_reader(self.file(digest)?);
         read.map_err(|e| StoreError::io("read", &path, e))?;
         check.finish().map(|()| Some(bytes))
-    }
-
-    fn verified(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
-        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Size of an incomplete upload in bytes; 0 if there is none.
@@ -233,7 +230,7 @@ impl LocalBlobs {
         let _shared = Lock::SHARED.waiting().take(&self.dir);
         // An upload takes this lock to rename its file.
         let path = self.path(digest);
-        let mut verified = self.verified();
+        let mut verified = self.verified.lock();
         if !is_due(&path) {
             return Ok(());
         }
@@ -304,10 +301,10 @@ impl Check {
     pub fn finish(self) -> Result<(), StoreError> {
         let found = Digest(*self.hash.finalize().as_bytes());
         if found == self.digest {
-            self.blobs.verified().insert(found);
+            self.blobs.verified.lock().insert(found);
             return Ok(());
         }
-        self.blobs.verified().remove(&self.digest);
+        self.blobs.verified.lock().remove(&self.digest);
         let path = self.blobs.path(self.digest);
         let damaged = self.blobs.damaged(self.digest);
         fs::rename(&path, &damaged).map_err(|e| StoreError::io("rename", &path, e))?;

@@ -12,9 +12,11 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use self::mark::{Mark, STALE, Verdict, WATCH_MIN, decide, this_boot};
 use crate::Lock;
@@ -277,5 +279,5 @@ fn is_gone(error: &io::Error) -> bool {
 }
 
 fn enter(renewer: &Mutex<Renewer>) -> MutexGuard<'_, Renewer> {
-    renewer.lock().unwrap_or_else(PoisonError::into_inner)
+    renewer.lock()
 }

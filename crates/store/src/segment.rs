@@ -10,10 +10,11 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bonfire_domain::model::metric::{LogLine, Point, ReportBatch};
 use bonfire_domain::{Attempt, TrialId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::StoreError;
@@ -210,10 +211,7 @@ impl SegmentReader {
     /// # Errors
     /// Those of [`SegmentReader::trial`].
     pub fn log_lines(&self, trial: TrialId) -> Result<LineCounts, StoreError> {
-        let mut known = self
-            .log_lines
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.log_lines.lock();
         if let Some(counts) = known.get(&trial) {
             return Ok(counts.clone());
         }

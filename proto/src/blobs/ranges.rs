@@ -7,13 +7,13 @@
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
 use bonfire_web::Url;
 use bytes::{Bytes, BytesMut};
 use http::{Method, Request, header};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::relay::relay_state;
@@ -79,7 +79,7 @@ struct DirectFailures {
 
 impl UrlCache {
     fn lock(&self) -> MutexGuard<'_, UrlCacheState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Whether the coordinator has recently answered about an object. If not, the object is queued

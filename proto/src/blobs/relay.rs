@@ -2,11 +2,11 @@
 //! store. This is the fallback if the coordinator cannot presign URLs, or if this machine cannot
 //! use the URLs.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
 use http::{Method, Request};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::signed::DETOUR_HEADER;
 use super::{Content, HttpClient, StoredBytes, blob_path, header_text};
@@ -23,7 +23,7 @@ const RELAY_DURATION_MAX: Duration = Duration::from_secs(30 * 60);
 static RELAY_STATE: Mutex<RelayState> = Mutex::new(RelayState::NONE);
 
 pub(super) fn relay_state() -> MutexGuard<'static, RelayState> {
-    RELAY_STATE.lock().unwrap_or_else(PoisonError::into_inner)
+    RELAY_STATE.lock()
 }
 
 /// Whether this machine can use the object store directly.

@@ -2,8 +2,8 @@
 //! URLs are secrets, and never appear in errors.
 
 use std::ops::Range;
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
@@ -12,6 +12,7 @@ use bonfire_web::{RequestBuilder, Response, Url};
 use bytes::Bytes;
 use http::{StatusCode, header};
 use md5::{Digest as _, Md5};
+use parking_lot::Mutex;
 
 use super::STALL_TIMEOUT;
 
@@ -141,10 +142,7 @@ impl SignedClient {
 
     /// Whether it is time for another log line. Many transfers may wait at once.
     pub(super) fn is_log_due(&self) -> bool {
-        let mut last_logged = self
-            .last_logged
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last_logged = self.last_logged.lock();
         let is_due = last_logged.is_none_or(|time| time.elapsed() >= LOG_INTERVAL);
         if is_due {
             *last_logged = Some(Instant::now());

@@ -8,13 +8,14 @@ mod shared_memory;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::messages::order::{HealthCondition, HealthConditionKind};
 use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_launch::container::runtime::Engine;
 use bonfire_runtime::machine;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -71,9 +72,9 @@ impl Health {
         let shared = Arc::clone(&driver);
         let at_start = discovery.clone();
         let driver_task = AbortOnDropHandle::new(tokio::spawn(async move {
-            let on_error = |error: Option<String>| lock(&shared).error = error;
+            let on_error = |error: Option<String>| shared.lock().error = error;
             at_start.wait_for_new_gpu(on_error).await;
-            *lock(&shared) = Driver {
+            *shared.lock() = Driver {
                 error: at_start.driver_error.map(|_| DRIVER_IS_BACK.to_owned()),
                 has_more_gpus: true,
             };
@@ -105,7 +106,9 @@ impl Health {
 
     /// All currently known health conditions of the machine and its GPUs.
     pub fn health_conditions(&self) -> Vec<HealthCondition> {
-        let driver = lock(&self.driver)
+        let driver = self
+            .driver
+            .lock()
             .error
             .clone()
             .map(|text| (HealthConditionKind::NoDriver, text));
@@ -127,8 +130,8 @@ impl Health {
             })
             .collect();
 
-        lock(&self.marks).renew();
-        let devices: Vec<String> = lock(&self.occupancy).keys().cloned().collect();
+        self.marks.lock().renew();
+        let devices: Vec<String> = self.occupancy.lock().keys().cloned().collect();
         for device in devices {
             if let Some((kind, text)) = self.gpu_condition(&device) {
                 conditions.push(HealthCondition {
@@ -144,7 +147,7 @@ impl Health {
     /// Whether restarting the worker would discover GPUs, or facts about GPUs, that it does not
     /// know yet.
     pub fn has_more_gpus(&self) -> bool {
-        lock(&self.driver).has_more_gpus
+        self.driver.lock().has_more_gpus
     }
 
     /// Keeps the other fleets of this machine off the GPUs of an attempt, until
@@ -153,18 +156,18 @@ impl Health {
     /// # Errors
     /// The reason why the attempt must not start.
     pub fn take_gpus(&self, devices: &[String]) -> Result<(), String> {
-        let taken = lock(&self.marks).take(devices);
+        let taken = self.marks.lock().take(devices);
         taken.map_err(|device| format!("{device}: {USED_BY_OTHERS}"))
     }
 
     /// Leaves the GPUs without an attempt to the other fleets of this machine.
     pub fn keep_gpus(&self, has_attempt: impl Fn(&String) -> bool) {
-        lock(&self.marks).retain(has_attempt);
+        self.marks.lock().retain(has_attempt);
     }
 
     /// Records which GPUs this worker is using.
     pub fn note_use(&self, is_used: impl Fn(&String) -> bool) {
-        for (device, occupancy) in lock(&self.occupancy).iter_mut() {
+        for (device, occupancy) in self.occupancy.lock().iter_mut() {
             match (is_used(device), *occupancy) {
                 (true, _) => *occupancy = GpuOccupancy::Running,
                 (false, GpuOccupancy::Running) => {
@@ -179,12 +182,12 @@ impl Health {
     /// Records whether any attempt is running and, if an attempt has just ended, how it ended.
     pub fn note_attempts(&self, is_running: bool, end: Option<&AttemptEnd>) {
         if let Some(memory) = &self.shared_memory {
-            lock(memory).note(is_running, end);
+            memory.lock().note(is_running, end);
         }
     }
 
     fn shared_memory_problem(&self) -> Option<String> {
-        let is_crowded = lock(self.shared_memory.as_ref()?).is_crowded;
+        let is_crowded = self.shared_memory.as_ref()?.lock().is_crowded;
         is_crowded.then(|| CROWDED.to_owned())
     }
 
@@ -197,7 +200,7 @@ impl Health {
             return Some(problem);
         }
 
-        let is_ready = |memory: &Mutex<SharedMemory>| lock(memory).prepare_start();
+        let is_ready = |memory: &Mutex<SharedMemory>| memory.lock().prepare_start();
         while !self.shared_memory.as_ref().is_none_or(is_ready) {
             tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
         }
@@ -271,10 +274,10 @@ impl Health {
     }
 
     fn gpu_condition(&self, device: &str) -> Option<(HealthConditionKind, String)> {
-        let occupancy = *lock(&self.occupancy).get(device)?;
+        let occupancy = *self.occupancy.lock().get(device)?;
         let answer = self.monitor.answer(device);
         decide_health_condition(answer.as_ref(), occupancy, self.used_percent_max).or_else(|| {
-            let is_left = lock(&self.marks).is_left_to_others(device);
+            let is_left = self.marks.lock().is_left_to_others(device);
             is_left.then(|| (HealthConditionKind::Occupied, USED_BY_OTHERS.to_owned()))
         })
     }
@@ -309,8 +312,4 @@ pub(super) fn log_changes(before: &[HealthCondition], now: &[HealthCondition]) {
         let place = device.as_deref().unwrap_or("this worker");
         tracing::info!("{place} no longer has this trouble: {text}");
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,7 +7,7 @@ pub mod addresses;
 pub mod event_queue;
 pub mod reports;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bonfire_domain::AttemptId;
@@ -22,6 +22,7 @@ use bonfire_proto::client::{
 };
 use bonfire_proto::{FromWorker, ToWorker, Token};
 use bonfire_runtime::machine::{clock, remedy};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
@@ -112,7 +113,7 @@ impl Link {
 
     /// Updates what the next hello message says.
     pub fn set_status(&self, status: WorkerStatus) {
-        *self.status.lock().unwrap_or_else(PoisonError::into_inner) = status;
+        *self.status.lock() = status;
     }
 
     /// Sends a heartbeat.
@@ -223,11 +224,7 @@ impl ControlTask {
             client::connect(&addresses, &self.token).await?
         };
 
-        let status = self
-            .status
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let status = self.status.lock().clone();
         let stream = fleet.worker_session(self.info.clone(), status).await?;
 
         let blobs = fleet.blobs();
@@ -307,7 +304,7 @@ impl SharedReports {
     }
 
     pub fn with<T>(&self, action: impl FnOnce(&mut Reports) -> T) -> T {
-        action(&mut self.reports.lock().unwrap_or_else(PoisonError::into_inner))
+        action(&mut self.reports.lock())
     }
 
     /// Closes all open batches, and wakes the task that sends them.

@@ -17,7 +17,7 @@ mod shared_preparation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bonfire_domain::dataset::{BlobRef, DatasetFile, DatasetManifest, PreparedManifest};
 use bonfire_domain::messages::order::{Activity, StartOrder};
@@ -31,6 +31,7 @@ use bonfire_runtime::protocol::ends::damaged_dataset;
 use bonfire_runtime::protocol::frames::{Begin, LocalBlob, PrepareOrder};
 use data_files::SharedFiles;
 use folder::FolderLocks;
+use parking_lot::Mutex;
 use prepare::PreparedData;
 use tokio::sync::{mpsc, oneshot};
 

@@ -20,7 +20,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::WorkerId;
@@ -37,6 +37,7 @@ use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -159,7 +160,7 @@ impl Proxy {
             ("MLFLOW_RUN_ID", run.clone()),
         ];
 
-        let mut clients = lock(&self.clients);
+        let mut clients = self.clients.lock();
         // Forget the clients of ended attempts. An attempt's folder exists from its start to its
         // end.
         clients.retain(|_, client| {
@@ -189,7 +190,7 @@ impl Proxy {
     /// The system has no random numbers.
     pub fn add_stream(&self, stream: &Arc<FileStream>) -> io::Result<String> {
         let secret = new_secret()?;
-        let mut streams = lock(&self.streams);
+        let mut streams = self.streams.lock();
         let address = format!("http://127.0.0.1:{}/{secret}/files", self.port);
         streams.retain(|_, stream| stream.strong_count() > 0);
         streams.insert(secret, Arc::downgrade(stream));
@@ -207,10 +208,6 @@ fn new_secret() -> io::Result<String> {
 
 type Clients = Mutex<BTreeMap<String, Client>>;
 type Streams = Mutex<BTreeMap<String, Weak<FileStream>>>;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Whether the other end of a local connection belongs to the account of this thread.
 fn is_from_own_account(stream: &tokio::net::TcpStream) -> bool {
@@ -283,7 +280,7 @@ struct FilesCall {
 fn parse_files_call(path: &str, streams: &Streams) -> Option<FilesCall> {
     let (secret, rest) = path.strip_prefix('/')?.split_once('/')?;
     let call = rest.strip_prefix("files/")?.to_owned();
-    let stream = lock(streams).get(secret).and_then(Weak::upgrade);
+    let stream = streams.lock().get(secret).and_then(Weak::upgrade);
     Some(FilesCall { stream, call })
 }
 
@@ -302,7 +299,7 @@ fn job_secret(request: &Request<Incoming>, clients: &Clients) -> Option<String> 
     let bearer = request.headers().get(header::AUTHORIZATION)?;
     let token = bearer.to_str().ok()?.strip_prefix("Bearer ")?;
     let secret = token.get(..token.len() / 2)?;
-    let is_job = lock(clients).get(secret)?.is_job;
+    let is_job = clients.lock().get(secret)?.is_job;
     is_job.then(|| secret.to_owned())
 }
 
@@ -346,7 +343,7 @@ async fn respond(
         let secrets = Arc::clone(&client.secrets);
         (client.run.clone(), client.attempt.clone(), secrets)
     };
-    let client = lock(clients).get(&secret).map(facts);
+    let client = clients.lock().get(&secret).map(facts);
     let Some((run, attempt, secrets)) = client else {
         let message = "the trial with this address has ended";
         return error_response(StatusCode::FORBIDDEN, "PERMISSION_DENIED", message);
@@ -363,7 +360,8 @@ async fn respond(
         return unavailable();
     };
 
-    let call = lock(clients)
+    let call = clients
+        .lock()
         .get_mut(&secret)
         .and_then(|client| client.call_to_move_run(&path));
     if let Some(call) = call {
@@ -449,7 +447,7 @@ fn copy_metrics(body: &[u8], run: &str, clients: &Clients, secret: &str) {
         return;
     }
 
-    let mut clients = lock(clients);
+    let mut clients = clients.lock();
     let Some(client) = clients.get_mut(secret) else {
         return;
     };

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::messages::order::GpuLoad;
+use parking_lot::Mutex;
 
 use super::nvidia::GpuProcess;
 use super::{Card, Gpu, nvidia};
@@ -128,7 +129,7 @@ impl GpuMonitor {
     /// Finds a process among `pids` that was last seen on a GPU other than the GPUs named in `own`.
     /// Returns the process id and the name of that GPU.
     pub fn process_on_other_gpu(&self, pids: &[u32], own: &[String]) -> Option<(u32, String)> {
-        let processes = lock(&self.processes);
+        let processes = self.processes.lock();
         let process = processes
             .iter()
             .find(|process| pids.contains(&process.pid) && !self.is_card_of(&process.card, own))?;
@@ -150,7 +151,7 @@ impl GpuMonitor {
 
     /// The mean load and power of the latest readings, and the last memory use.
     pub fn reading(&self, device: &str) -> Reading {
-        let combined = |gpu: &MonitoredGpu| combine(&lock(&gpu.state).readings);
+        let combined = |gpu: &MonitoredGpu| combine(&gpu.state.lock().readings);
         self.gpus.get(device).map(combined).unwrap_or_default()
     }
 
@@ -158,13 +159,13 @@ impl GpuMonitor {
     pub fn loads(&self) -> Vec<GpuLoad> {
         self.gpus
             .iter()
-            .filter_map(|(device, gpu)| load(device, &lock(&gpu.state).readings))
+            .filter_map(|(device, gpu)| load(device, &gpu.state.lock().readings))
             .collect()
     }
 
     /// The driver's latest answer about a GPU. `None` before the first answer.
     pub fn answer(&self, device: &str) -> Option<DriverAnswer> {
-        lock(&self.gpus.get(device)?.state).answer(Instant::now())
+        self.gpus.get(device)?.state.lock().answer(Instant::now())
     }
 
     /// Makes a GPU's thread take a new reading without waiting for its interval.
@@ -187,10 +188,6 @@ impl GpuMonitor {
             }
         }
     }
-}
-
-fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn load(device: &str, readings: &VecDeque<Reading>) -> Option<GpuLoad> {
@@ -224,10 +221,10 @@ fn combine(readings: &VecDeque<Reading>) -> Reading {
 fn watch(gpu: &Gpu, state: &Mutex<MonitorState>, wake_receiver: &Receiver<()>) {
     loop {
         let asked = Instant::now();
-        lock(state).pending_since = Some(asked);
+        state.lock().pending_since = Some(asked);
         let reading = read(gpu);
 
-        let mut state = lock(state);
+        let mut state = state.lock();
         if state.readings.len() == READINGS_MAX {
             state.readings.pop_front();
         }
@@ -250,7 +247,7 @@ fn watch_processes(shared: &Weak<Mutex<Vec<GpuProcess>>>) {
             return;
         };
         let processes = nvidia::processes(); // not under the lock, since the driver may hang
-        *lock(&shared) = processes;
+        *shared.lock() = processes;
     }
 }
 

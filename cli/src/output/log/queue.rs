@@ -2,9 +2,10 @@
 //! the log. If the reader falls too far behind, records are dropped and counted.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use tracing::Level;
 
 use super::record::{Fields, Record};
@@ -50,7 +51,7 @@ impl Queue {
     }
 
     pub(super) fn push(&self, entry: Entry) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if let Entry::Record(record) = &entry {
             if state.bytes >= BYTES_MAX {
                 state.dropped += 1;
@@ -68,14 +69,8 @@ impl Queue {
     /// Waits until all entries are written, or until the timeout.
     pub(super) fn flush(&self, timeout: Duration) {
         let is_busy = |state: &mut State| !state.is_idle;
-        drop(
-            self.changed
-                .wait_timeout_while(self.lock(), timeout, is_busy),
-        );
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.state.lock();
+        self.changed.wait_while_for(&mut state, is_busy, timeout);
     }
 
     fn write_forever(&self, mut write: impl FnMut(Entry)) {
@@ -101,13 +96,13 @@ impl Queue {
 
     /// Waits for entries, and takes all of them.
     fn next_batch(&self) -> State {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.entries.is_empty() {
             state.is_idle = true;
             self.changed.notify_all();
         }
-        let woken = self.changed.wait_while(state, |state| state.is_idle);
-        std::mem::take(&mut *woken.unwrap_or_else(PoisonError::into_inner))
+        self.changed.wait_while(&mut state, |state| state.is_idle);
+        std::mem::take(&mut *state)
     }
 }
 

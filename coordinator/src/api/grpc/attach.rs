@@ -4,12 +4,13 @@
 //! (`answer`). The coordinator relays the bytes between the two without reading or storing them.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bonfire_domain::messages::order::Order;
 use bonfire_domain::{AttemptId, TrialId, WorkerId};
 use bonfire_proto::pb::Passage;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -55,8 +56,8 @@ impl Attachments {
 
         let request = getrandom::u64().map_err(|error| Status::internal(error.to_string()))?;
         let (sender, answer) = oneshot::channel();
-        self.lock().retain(|_, sender| !sender.is_closed());
-        self.lock().insert(request, sender);
+        self.0.lock().retain(|_, sender| !sender.is_closed());
+        self.0.lock().insert(request, sender);
         context
             .app
             .send(Input::Order {
@@ -102,7 +103,7 @@ impl Attachments {
     ) -> Result<Response<Outgoing>, Status> {
         let request = first_message(&mut from_worker).await?.request;
         let (to_worker, outgoing) = mpsc::channel(QUEUE_MAX);
-        let client = self.lock().remove(&request);
+        let client = self.0.lock().remove(&request);
         if let Some(client) = client
             && client
                 .send(WorkerStreams {
@@ -115,10 +116,6 @@ impl Attachments {
         } else {
             Err(Status::not_found("no client waits for this stream"))
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PendingAttachments> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,7 +9,6 @@ mod events;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
@@ -24,6 +23,7 @@ use bonfire_proto::pb;
 use bonfire_proto::pb::worker_server::Worker;
 use bonfire_proto::wire::{Ack, REPORT_BYTES_MAX};
 use bonfire_proto::{FromWorker, ToWorker, Welcome, WireError};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -196,7 +196,7 @@ impl Worker for WorkerService {
         let dataset = request.dataset;
         let read = move |view: &View<'_>| LeaseDemand::of(view.cluster, key, dataset);
         let demand = self.context.app.read_local(read).await?;
-        let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leases = self.leases.lock();
         let reply = leases.handle(self.context.clock.now().now, demand, request);
         let reply = reply.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(Response::new(reply.into()))

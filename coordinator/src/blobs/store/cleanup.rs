@@ -86,7 +86,7 @@ impl Store {
             .read(read)
             .await
             .map_err(StoreFault::unavailable)?;
-        self.cache().blobs.retain(|_, blob| {
+        self.0.cache.lock().blobs.retain(|_, blob| {
             blob.last_requested
                 .is_some_and(|time| time.elapsed() < orphan_age)
                 || blob.listed.is_some_and(|listed| listed.is_fresh())
@@ -159,7 +159,9 @@ impl Store {
 
     fn was_requested_within(&self, area: Area, digest: Digest, age: Duration) -> bool {
         let last_requested = self
-            .cache()
+            .0
+            .cache
+            .lock()
             .blobs
             .get(&(area, digest))
             .and_then(|blob| blob.last_requested);

@@ -5,10 +5,10 @@
 //! Each renewal writes a new random stamp, which an outdated copy of the data directory lacks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Cluster;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
@@ -102,10 +102,7 @@ impl Lease {
 
     /// The client, if the prefix belongs to this fleet.
     pub(super) async fn client(&self) -> Result<&Client, StoreFault> {
-        let ownership_fault = self
-            .ownership_fault
-            .lock()
-            .map_or(None, |ownership_fault| ownership_fault.clone());
+        let ownership_fault = self.ownership_fault.lock().clone();
         if let Some(ownership_fault) = ownership_fault {
             return Err(ownership_fault);
         }
@@ -139,10 +136,7 @@ impl Lease {
         client: &Client,
     ) -> Result<Option<(Marker, Position)>, StoreFault> {
         let confirmed = self.read_marker(client).await;
-        let mut ownership_fault = self
-            .ownership_fault
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut ownership_fault = self.ownership_fault.lock();
         match &confirmed {
             Ok(_) => *ownership_fault = None,
             Err(fault) if fault.kind == FaultKind::NotOurs && self.client.initialized() => {

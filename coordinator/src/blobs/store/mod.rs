@@ -20,13 +20,14 @@ mod stamps;
 mod transfer;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_web::Url;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::config::store::{FaultKind, StoreFault};
@@ -162,10 +163,6 @@ impl Store {
         }
     }
 
-    fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.0.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Shows a problem of the store in `trial why`, and logs it.
     pub(crate) fn report(&self, problem: &str) {
         if let Some(lease) = self.lease() {
@@ -202,7 +199,9 @@ impl Store {
         digest: Digest,
     ) -> Result<Option<BlobCopy>, StoreFault> {
         let listed = self
-            .cache()
+            .0
+            .cache
+            .lock()
             .blobs
             .get(&(area, digest))
             .and_then(|blob| blob.listed);
@@ -227,7 +226,9 @@ impl Store {
         if let Some(lease) = self.lease() {
             lease.note_upload();
         }
-        self.cache()
+        self.0
+            .cache
+            .lock()
             .blobs
             .entry((area, digest))
             .or_default()
@@ -239,10 +240,10 @@ impl Store {
         area: Area,
         digest: Digest,
     ) -> Result<Option<BlobCopy>, StoreFault> {
-        let deletions = self.cache().deletions;
+        let deletions = self.0.cache.lock().deletions;
         let copy = self.copies(area, digest).await?.complete(area);
 
-        let mut cache = self.cache();
+        let mut cache = self.0.cache.lock();
         let is_current = cache.deletions == deletions;
         if let Some(copy) = copy {
             let blob = cache.blobs.entry((area, digest)).or_default();
@@ -266,7 +267,7 @@ impl Store {
 
     /// Must be called after objects of these blobs were deleted, or may have been.
     fn invalidate(&self, area: Area, digests: &[Digest]) {
-        let mut cache = self.cache();
+        let mut cache = self.0.cache.lock();
         cache.deletions += 1;
         for digest in digests {
             if let Some(blob) = cache.blobs.get_mut(&(area, *digest)) {
@@ -312,7 +313,13 @@ impl Store {
         self.allow_writes();
         self.note_requested(Area::Blobs, copy.digest);
 
-        let uploading = self.cache().blobs.get(&key).and_then(|b| b.uploading);
+        let uploading = self
+            .0
+            .cache
+            .lock()
+            .blobs
+            .get(&key)
+            .and_then(|b| b.uploading);
         if uploading != Some(copy) {
             if self
                 .find_uncached(Area::Blobs, copy.digest)
@@ -321,7 +328,7 @@ impl Store {
             {
                 return Ok(ChunkUpload::NotNeeded);
             }
-            let mut cache = self.cache();
+            let mut cache = self.0.cache.lock();
             let blob = cache.blobs.entry(key).or_default();
             blob.uploading = blob.listed.is_none().then_some(copy);
         }

@@ -7,13 +7,14 @@
 //! or has advanced since the copy was made (decision 0032).
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
 use bonfire_proto::Token;
 use bonfire_store::LocalBlobs;
 use object_store::UpdateVersion;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::client::{Client, PROBE};
@@ -360,7 +361,7 @@ impl Attachment {
         }
 
         marker.ask_leader(client).await?;
-        let mut watched = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = self.watched.lock();
         let first = watched.get_or_insert_with(|| {
             let seconds = LEASE_TIMEOUT.as_secs();
             tracing::info!("the last coordinator of the store was not shut down: waiting {seconds} s to see that it has ended");
@@ -374,15 +375,12 @@ impl Attachment {
     }
 
     pub(crate) fn record(&self) -> Record {
-        self.record
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.record.lock().clone()
     }
 
     pub(crate) fn set_record(&self, record: Record) -> Result<(), StartError> {
         record.write(&self.data)?;
-        *self.record.lock().unwrap_or_else(PoisonError::into_inner) = record;
+        *self.record.lock() = record;
         Ok(())
     }
 }

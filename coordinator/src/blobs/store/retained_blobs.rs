@@ -216,9 +216,9 @@ impl Store {
     pub(super) async fn retained(&self, users: &BlobUsers) -> Result<RetainedBlobs, StoreFault> {
         let client = self.client().await?;
         publish(&users.data, client).await?;
-        let cached = self.cache().lists.clone();
+        let cached = self.0.cache.lock().lists.clone();
         let retained = RetainedBlobs::read(client, users.backup_keep_ms, &cached).await?;
-        self.cache().lists = retained.lists.clone();
+        self.0.cache.lock().lists = retained.lists.clone();
         Ok(retained)
     }
 

@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::Mlflow;
 use super::server::Server;
 use super::turn::{SweepProgress, TurnEnd, take_turn};
-use super::{Mlflow, lock};
 
 /// Time between two checks for changed sweeps.
 const CHECK_PAUSE: Duration = Duration::from_millis(500);
@@ -145,7 +145,7 @@ impl Schedule {
                 Some((name, need)) => self.handle_change(id, name, need).await?,
                 // The runs of a deleted sweep may have to be closed.
                 None if self.open.contains_key(&id) => self.make_due(id, true),
-                None => _ = lock(&self.mlflow.statuses).remove(&id),
+                None => _ = self.mlflow.statuses.lock().remove(&id),
             }
         }
 
@@ -190,7 +190,7 @@ impl Schedule {
 
     /// Starts the turns of the sweeps that have waited longest.
     fn start_turns(&mut self) {
-        let requested = lock(&self.mlflow.requested).clone();
+        let requested = self.mlflow.requested.lock().clone();
         for (id, is_known_to_server) in requested {
             // A user's request discards what is remembered, so that every run is compared again.
             if self
@@ -200,7 +200,7 @@ impl Schedule {
             {
                 let progress = SweepProgress::for_request(is_known_to_server);
                 self.open.insert(id, OpenSweep::new(progress));
-                lock(&self.mlflow.requested).remove(&id);
+                self.mlflow.requested.lock().remove(&id);
             }
         }
 
@@ -237,7 +237,9 @@ impl Schedule {
         let pause = match end {
             Ok(TurnEnd::Complete) if !open.is_due => {
                 self.open.remove(&id);
-                lock(&self.mlflow.statuses)
+                self.mlflow
+                    .statuses
+                    .lock()
                     .retain(|other, status| *other != id || !status.refused.is_empty());
                 return;
             }

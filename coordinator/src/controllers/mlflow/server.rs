@@ -1,17 +1,16 @@
 //! The calls of MLflow's REST API that the sender needs.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use bonfire_mlflow::{Client, Failure, FailureKind, escape};
 use bonfire_records::Pair;
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
 use tokio::sync::Semaphore;
 
 use super::bodies::{Batch, ExperimentResponse, RemoteRun, RunResponse, RunsPage};
-use super::lock;
 use crate::access::tokens::Tokens;
 use crate::config::error::StartError;
 
@@ -55,7 +54,7 @@ impl Server {
 
     /// A failure if the server hangs.
     pub(super) fn silence(&self) -> Option<Failure> {
-        let since = (*lock(&self.silent_since))?;
+        let since = (*self.silent_since.lock())?;
         (since.elapsed() > SILENCE_MAX).then(|| Failure::unreachable("it does not answer"))
     }
 
@@ -164,9 +163,9 @@ impl Server {
     async fn in_turn<T>(&self, request: impl Future<Output = T>) -> T {
         let _permit = self.requests.acquire().await;
         self.client.await_pause().await;
-        lock(&self.silent_since).get_or_insert_with(Instant::now);
+        self.silent_since.lock().get_or_insert_with(Instant::now);
         let answer = request.await;
-        *lock(&self.silent_since) = None;
+        *self.silent_since.lock() = None;
         answer
     }
 }

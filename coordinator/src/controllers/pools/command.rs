@@ -4,9 +4,10 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
+use bonfire_domain::model::arguments::shell_line;
 use tokio::process::Command;
 
-use super::process::{command, last_lines_of, shell_line};
+use super::process::{command, last_lines_of};
 use super::site::NewJob;
 use crate::config::pools::kinds::Commands;
 

@@ -116,22 +116,11 @@ pub(super) fn last_lines_of(path: &Path) -> Option<String> {
     Some(last_lines(&bytes))
 }
 
-/// A command line from which a shell gets exactly these words.
-pub(super) fn shell_line(words: &[String]) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+,=".contains(c);
-    let quote = |word: &String| {
-        if !word.is_empty() && word.chars().all(is_plain) {
-            word.clone()
-        } else {
-            format!("'{}'", word.replace('\'', r"'\''"))
-        }
-    };
-    words.iter().map(quote).collect::<Vec<_>>().join(" ")
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use bonfire_domain::model::arguments::shell_line;
+
     use super::*;
 
     #[tokio::test]

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use bonfire_domain::leader::pool::{ClusterError, JobState};
+use bonfire_domain::model::arguments::shell_line;
 use tokio::process::Command;
 
-use super::process::{NO_ANSWER, command, run, shell_line};
+use super::process::{NO_ANSWER, command, run};
 use super::site::{JOB_NAME_PREFIX, NewJob};
 use crate::config::pools::kinds::Slurm;
 

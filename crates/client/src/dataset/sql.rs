@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bonfire_data::{BlobPath, Cell, Table, TableWriter};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::spec::ColumnKind;
+use parking_lot::Mutex;
 use rusqlite::functions::{Aggregate, Context, FunctionFlags, WindowAggregate};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::types::{Value, ValueRef};
@@ -102,7 +103,7 @@ impl Sql {
                         table_name,
                         column_name,
                     } => {
-                        let mut recorded = recorded.lock().unwrap_or_else(PoisonError::into_inner);
+                        let mut recorded = recorded.lock();
                         let columns = recorded.entry(table_name.to_owned()).or_default();
                         // `count(*)` uses a table but none of its columns.
                         if !column_name.is_empty() && column_name != "ROWID" {
@@ -121,7 +122,7 @@ impl Sql {
         self.connection
             .authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
         prepared?;
-        let mut found = std::mem::take(&mut *uses.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut found = std::mem::take(&mut *uses.lock());
 
         // SQLite also reports subqueries with a name, and functions such as `json_each`.
         let is_table = |name: &str| self.connection.table_exists(None, name).unwrap_or(true);

@@ -1,11 +1,12 @@
 //! Uploads the files of an import while it runs, if they may not fit on this machine's disk.
 
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bonfire_data::{Output, Sink};
 use bonfire_domain::Digest;
 use bonfire_proto::blobs::HttpClient;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -40,8 +41,7 @@ impl Uploads {
 
     /// The files that have been uploaded so far.
     pub fn done(&self) -> Vec<Digest> {
-        let done = self.done.lock();
-        done.unwrap_or_else(PoisonError::into_inner).clone()
+        self.done.lock().clone()
     }
 }
 
@@ -67,8 +67,7 @@ impl Sink for Upload {
         let digest = put
             .ok_or_else(|| io::Error::other("interrupted"))?
             .map_err(|e| io::Error::other(e.to_string()))?;
-        let done = uploads.done.lock();
-        done.unwrap_or_else(PoisonError::into_inner).push(digest);
+        uploads.done.lock().push(digest);
         Ok(())
     }
 }

@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 
 use bonfire_domain::admission::leftover_checkpoints::LeftoverFilter;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::Program;
 use bonfire_store::credentials::{Filter, is_credentials, is_data_directory};
 use bonfire_store::program_archive::{BYTES_MAX, ENVIRONMENT_MARKS, EXCLUDED, FILES_MAX};
+use parking_lot::Mutex;
 
 pub use self::ignore_rules::entries_of;
 use crate::text;
@@ -149,7 +150,7 @@ impl Files {
             empty.left_over = LeftoverFilter::default();
         }
         let search = (empty, filter.clone(), program.image.clone(), without_hidden);
-        let mut found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut found = FOUND.lock();
         if let Some((_, files)) = found.iter().find(|(earlier, _)| *earlier == search) {
             return Ok(files.clone());
         }

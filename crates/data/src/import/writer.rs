@@ -2,7 +2,9 @@
 
 use std::collections::HashSet;
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::arrow::array::{AsArray, RecordBatch};
 use crate::arrow::datatypes::{Float64Type, SchemaRef};
@@ -27,7 +29,7 @@ struct SharedBlob(Arc<Mutex<Option<BlobWriter>>>);
 
 impl SharedBlob {
     fn with<T>(&self, act: impl FnOnce(&mut BlobWriter) -> io::Result<T>) -> io::Result<T> {
-        let mut blob = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut blob = self.0.lock();
         blob.as_mut()
             .map_or_else(|| Err(io::Error::other("the blob is finished")), act)
     }
@@ -177,7 +179,7 @@ impl DatasetWriter {
         rows: u64,
     ) -> Result<(), DataError> {
         writer.file.close().map_err(|e| failed(blob, e))?;
-        let finished = blob.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let finished = blob.0.lock().take();
         if let Some(finished) = finished {
             self.files.push(out.finish(finished, rows)?);
         }
@@ -193,11 +195,6 @@ impl DatasetWriter {
 }
 
 fn failed(blob: &SharedBlob, error: parquet::errors::ParquetError) -> DataError {
-    let path = blob
-        .0
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .as_ref()
-        .map(|b| b.path.clone());
+    let path = blob.0.lock().as_ref().map(|b| b.path.clone());
     DataError::write(&path.unwrap_or_default(), io_error(error))
 }

@@ -5,13 +5,14 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::panic::resume_unwind;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use memmap2::{Mmap, MmapMut};
+use parking_lot::Mutex;
 
 use super::row_set::{Chunk, RowSet};
-use super::{MappedRows, RemotePart, lock};
+use super::{MappedRows, RemotePart};
 use crate::checksums::chunk_rows;
 use crate::error::DataError;
 
@@ -41,10 +42,10 @@ impl RemotePart {
         let memory = MmapMut::map_anon(rows.count() * self.layout.row_bytes);
         let memory = Mutex::new(memory.map_err(DataError::Download)?);
         self.download(rows, earlier, is_dropped, &|offset, bytes| {
-            lock(&memory)[offset..][..bytes.len()].copy_from_slice(bytes);
+            memory.lock()[offset..][..bytes.len()].copy_from_slice(bytes);
             Ok(())
         })?;
-        let memory = memory.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let memory = memory.into_inner();
         memory.make_read_only().map_err(DataError::Download)
     }
 
@@ -121,7 +122,7 @@ impl RemotePart {
             check_wanted()?;
             let range = ranges[job];
             let (index, first) = ranges[job][0];
-            if lock(&unchecked).contains(&index) {
+            if unchecked.lock().contains(&index) {
                 return Ok(());
             }
             let file = &self.files[index];
@@ -129,19 +130,17 @@ impl RemotePart {
             match file.read_chunks(&*self.blobs, start..start + range.len() as u64, size) {
                 Some(bytes) => self.write_rows(range, &bytes, first.number * chunk_rows, write),
                 None => {
-                    lock(&unchecked).insert(index);
+                    unchecked.lock().insert(index);
                     Ok(())
                 }
             }
         })?;
 
         // The digest of the whole file shows whether the stored copy is damaged.
-        let unchecked = unchecked
-            .into_inner()
-            .unwrap_or_else(PoisonError::into_inner);
+        let unchecked = unchecked.into_inner();
         for chunks in missing.chunk_by(|a, b| a.0 == b.0) {
             if unchecked.contains(&chunks[0].0) {
-                let _only_one = lock(&WHOLE_FILE);
+                let _only_one = WHOLE_FILE.lock();
                 let file = &self.files[chunks[0].0];
                 check_wanted()?;
                 let bytes = file.read_whole(&*self.blobs).map_err(DataError::Download)?;

@@ -6,12 +6,12 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::Mutex;
 
 use bonfire_spec::dataset::BlobRef;
 use bonfire_spec::id::Digest;
+use parking_lot::Mutex;
 
-use super::{BlobReader, lock};
+use super::BlobReader;
 use crate::checksums::{CHECKSUM_BYTES, are_intact, chunk_rows};
 
 /// The extension of a sparse file beside the place of a blob in the cache, with those of its chunks
@@ -89,7 +89,7 @@ impl RemoteFile {
             // A damaged checksum only makes its chunk look damaged.
             return blobs.read_range(blob, start..end).ok();
         };
-        let mut kept = lock(kept);
+        let mut kept = kept.lock();
         if kept.is_none() {
             *kept = blobs.read(blob).ok();
         }

@@ -1,10 +1,10 @@
 //! GPUs through wgpu, which uses Vulkan on Linux.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use burn::tensor::wgpu::wgpu::{Backends, DeviceType, Instance, InstanceDescriptor};
 use burn::tensor::{Device, DeviceKind, read_sync};
+use parking_lot::Mutex;
 
 use super::VulkanGpu;
 use crate::error::DeviceError;
@@ -47,7 +47,7 @@ pub(super) fn all() -> Vec<(DeviceKind, VulkanGpu)> {
 /// software driver. Each is opened only once per process.
 pub(super) fn open(index: Option<u16>) -> Result<Device, DeviceError> {
     static OPEN: Mutex<BTreeMap<u16, Device>> = Mutex::new(BTreeMap::new());
-    let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut open = OPEN.lock();
     let number = index.unwrap_or(0);
     if let Some(device) = open.get(&number) {
         return Ok(device.clone());

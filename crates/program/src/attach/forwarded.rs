@@ -5,7 +5,9 @@
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, Read, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::activity::Activity;
 
@@ -51,7 +53,7 @@ impl ForwardedTraffic {
     /// Whether a chunk is not a repetition. Remembers the chunk.
     fn is_new(&self, chunk: &[u8]) -> bool {
         let hash = hash_without_time(chunk);
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.0.lock();
         if seen.len() == SEEN_MAX {
             seen.clear();
         }

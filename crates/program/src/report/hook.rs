@@ -12,13 +12,14 @@ use std::io::{self, Read};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bonfire_domain::spec::{PrintedMetrics, Program};
 use bonfire_runtime::executor::trial::Trial;
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::stat::Mode;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::lines::PrintedLineMatcher;
 
@@ -218,7 +219,7 @@ impl PythonHook {
     }
 
     fn reader(&self) -> MutexGuard<'_, HookPipeReader> {
-        let mut reader = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reader = self.0.lock();
         let mut bytes = std::mem::take(&mut reader.unfinished);
         // The read ends with an error when the pipe is empty. No pipe holds more than the limit.
         let _ = (&reader.pipe).take(1 << 20).read_to_end(&mut bytes);

@@ -18,8 +18,8 @@ mod writes;
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::search::Goal;
@@ -29,6 +29,7 @@ use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::machine::process::tree::descendants;
 use bonfire_runtime::protocol::container;
 use bonfire_runtime::protocol::spool::{Version, note_checkpoint};
+use parking_lot::Mutex;
 
 use self::announced::AnnouncedFileVersions;
 use self::candidates::CheckpointCandidates;
@@ -258,7 +259,7 @@ impl CheckpointWatcher {
     }
 
     pub fn activity(&self) -> CheckpointActivity {
-        *self.activity.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.activity.lock()
     }
 
     pub fn take(&self) -> Vec<CompleteCheckpointCopy> {
@@ -489,7 +490,7 @@ impl WatcherThread {
     }
 
     fn show_activity(&self, is_writing: bool) {
-        let mut shown = self.activity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.activity.lock();
         shown.is_pending = self.progress.pending().is_some() || self.announced_save().is_some();
         let values = &self.progress.timeline.values;
         let is_wanted = |start| {

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use crate::machine::disk::is_full;
+
 /// Repeats an operation while the disk is full and `on_full_disk` returns true.
 pub fn retry_if_full(
     on_full_disk: &mut dyn FnMut(&io::Error) -> bool,
@@ -13,9 +15,4 @@ pub fn retry_if_full(
             result => return result,
         }
     }
-}
-
-fn is_full(error: &io::Error) -> bool {
-    use io::ErrorKind::{QuotaExceeded, StorageFull};
-    matches!(error.kind(), StorageFull | QuotaExceeded)
 }

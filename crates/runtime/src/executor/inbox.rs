@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::io::Read;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bonfire_domain::messages::order::Peer;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::sigterm;
 use crate::protocol::frames::{BlobSocket, Decoder, ExecutorOrder};
@@ -63,7 +64,7 @@ impl Inbox {
 
     /// Adds an order.
     pub fn push(&self, order: ExecutorOrder) {
-        let mut state = self.lock();
+        let mut state = self.shared.state.lock();
         match order {
             // An order to end without a checkpoint overrides an earlier one with a checkpoint.
             ExecutorOrder::End { save } => state.end = Some(state.end.unwrap_or(true) && save),
@@ -89,13 +90,12 @@ impl Inbox {
 
     /// Waits for the next order.
     pub fn next(&self) -> ExecutorOrder {
-        let mut state = self.lock();
+        let mut state = self.shared.state.lock();
         loop {
             if let Some(order) = state.queue.pop_front() {
                 return order;
             }
-            let changed = self.shared.changed.wait(state);
-            state = changed.unwrap_or_else(PoisonError::into_inner);
+            self.shared.changed.wait(&mut state);
         }
     }
 
@@ -107,13 +107,17 @@ impl Inbox {
 
     /// Whether to write a checkpoint first, if the attempt must end.
     pub fn requested_end(&self) -> Option<bool> {
-        self.lock().end.or(sigterm::is_received().then_some(true))
+        self.shared
+            .state
+            .lock()
+            .end
+            .or(sigterm::is_received().then_some(true))
     }
 
     /// Wakes up all waiting threads.
     pub fn wake(&self) {
         // The lock makes sure that no thread misses this between its check and its wait.
-        drop(self.lock());
+        drop(self.shared.state.lock());
         self.shared.changed.notify_all();
     }
 
@@ -131,26 +135,26 @@ impl Inbox {
     }
 
     pub fn take_clients(&self) -> Vec<BlobSocket> {
-        std::mem::take(&mut self.lock().clients)
+        std::mem::take(&mut self.shared.state.lock().clients)
     }
 
     /// See [`ExecutorOrder::Idle`].
     pub fn is_idle(&self) -> bool {
-        self.lock().is_idle
+        self.shared.state.lock().is_idle
     }
 
     /// See [`ExecutorOrder::Lend`].
     pub fn lent_cores(&self) -> usize {
-        self.lock().lent_cores
+        self.shared.state.lock().lent_cores
     }
 
     pub fn has_new_peers(&self) -> bool {
-        self.lock().peers.is_some()
+        self.shared.state.lock().peers.is_some()
     }
 
     /// Whether there is a new member list, or the attempt must end.
     pub fn has_interrupt(&self) -> bool {
-        let state = self.lock();
+        let state = self.shared.state.lock();
         state.peers.is_some() || state.end.is_some()
     }
 
@@ -174,14 +178,8 @@ impl Inbox {
         condition: impl FnMut(&mut State) -> bool,
     ) -> MutexGuard<'_, State> {
         let changed = &self.shared.changed;
-        let result = changed.wait_timeout_while(self.lock(), time, condition);
-        result.unwrap_or_else(PoisonError::into_inner).0
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.shared
-            .state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.shared.state.lock();
+        changed.wait_while_for(&mut state, condition, time);
+        state
     }
 }

@@ -2,8 +2,10 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::protocol::frames::{ExecutorMessage, encode};
 
@@ -44,7 +46,7 @@ impl Outbox {
 
     /// Buffers a message until the next flush.
     pub fn queue(&self, message: &ExecutorMessage) {
-        let mut pipe = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pipe = self.shared.lock();
         if let Err(error) = encode(message, &mut pipe.buffer) {
             eprintln!("executor: cannot send a message: {error}");
         }
@@ -75,10 +77,7 @@ impl Outbox {
     }
 
     pub fn flush(&self) {
-        self.shared
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .flush();
+        self.shared.lock().flush();
     }
 
     /// Returns a function that tells the agent that the attempt makes progress. It can be called at
@@ -87,7 +86,7 @@ impl Outbox {
         let outbox = self.clone();
         let last_report = Mutex::new(None::<Instant>);
         move || {
-            let mut last_report = last_report.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last_report = last_report.lock();
             if last_report.is_none_or(|time| time.elapsed() >= PROGRESS_INTERVAL) {
                 *last_report = Some(Instant::now());
                 outbox.send(&ExecutorMessage::Progress);

@@ -3,7 +3,7 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::AttemptId;
@@ -11,6 +11,7 @@ use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::model::metric::{Point, TEST_PREFIX};
 use bonfire_domain::session::checkpoint_queue::QueueRetention;
 use bonfire_domain::spec::{Period, Spec};
+use parking_lot::Mutex;
 
 use super::inbox::Inbox;
 use super::outbox::Outbox;
@@ -162,10 +163,7 @@ impl Trial<'_> {
         });
         let step = at.step;
         let epoch = at.epoch;
-        let retention = self.retention.lock();
-        retention
-            .unwrap_or_else(PoisonError::into_inner)
-            .add_evaluation(step, &metrics);
+        self.retention.lock().add_evaluation(step, &metrics);
         self.outbox.queue(&ExecutorMessage::Observed {
             step,
             epoch,

@@ -1,7 +1,7 @@
 //! Looks up features that are missing in requests, in the views that the model was trained with.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bonfire_client::Error;
@@ -10,6 +10,7 @@ use bonfire_client::dataset::feature::{self, View};
 use bonfire_domain::description::ModelDescription;
 use bonfire_domain::spec::DataSpec;
 use bonfire_proto::bodies::FeatureQuery;
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tokio::sync::watch;
 
@@ -77,7 +78,7 @@ impl JoinedViews {
     /// The definitions of the views, if they are those of the training. Those of a version without
     /// an alias or a deployment may change.
     async fn views(&self, api: &Api) -> Result<Arc<[View]>, Error> {
-        let lock = || self.views.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.views.lock();
         let known = lock().clone();
         if let Some((read, views)) = known
             && read.elapsed() < VIEWS_AGE_MAX

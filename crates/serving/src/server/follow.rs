@@ -1,8 +1,8 @@
 //! Keeps a server at the version of an alias, takes part in rollouts, and reports statistics of
 //! requests and predictions.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use bonfire_client::api::{Api, escape};
@@ -10,6 +10,7 @@ use bonfire_client::dataset::feature;
 use bonfire_client::{Conflict, Connection, Error, ErrorKind, Reporter};
 use bonfire_proto::bodies::{Announcement, RolloutChange, RolloutDocument, Version};
 use http::Method;
+use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -133,10 +134,7 @@ impl Follower {
     }
 
     fn set(&self, versions: Versions) {
-        *self
-            .versions
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = versions;
+        *self.versions.write() = versions;
     }
 
     async fn update(&mut self) -> Result<(), Error> {

@@ -1,13 +1,12 @@
 //! Counts inputs and predictions for `model monitor`, in the bins of the training data.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use bonfire_client::text::exact;
 use bonfire_data::ModelColumns;
 use bonfire_domain::dataset::OutputShape;
 use bonfire_domain::drift::{BaselineColumn, BinCounts, Bins, PREDICTIONS};
 use bonfire_domain::meaning::{Categories, beginning, canonical, truth};
 use bonfire_proto::bodies::{Quality, Report};
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
 use crate::model::ClassRule;
@@ -113,10 +112,6 @@ impl Monitor {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Report> {
-        self.report.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The bins of all values. They are counted once the rows are predicted.
     pub fn find_bins(&self, rows: &[Map<String, Value>]) -> RowBins {
         let nulls = &self.null_values;
@@ -154,7 +149,7 @@ impl Monitor {
         predictions: &[f64],
     ) {
         let inputs = self.categories.len();
-        let mut report = self.lock();
+        let mut report = self.report.lock();
         for (seen, example) in report.counts.iter_mut().zip(bins.examples) {
             seen.example = example.or(seen.example.take());
         }
@@ -180,19 +175,19 @@ impl Monitor {
     }
 
     pub fn add_quality(&self, quality: &Quality) {
-        self.lock().quality.add(quality);
+        self.report.lock().quality.add(quality);
     }
 
     /// The counts since the last call, without the version; `None` if there are none.
     pub fn take(&self) -> Option<Report> {
-        let report = std::mem::replace(&mut *self.lock(), empty_report(&self.columns));
+        let report = std::mem::replace(&mut *self.report.lock(), empty_report(&self.columns));
         let has_rows = report.quality.rows > 0 || report.counts.iter().any(|seen| seen.rows > 0);
         has_rows.then_some(report)
     }
 
     /// Adds counts back that could not be reported.
     pub fn put_back(&self, unsent: &Report) {
-        for (seen, more) in self.lock().counts.iter_mut().zip(&unsent.counts) {
+        for (seen, more) in self.report.lock().counts.iter_mut().zip(&unsent.counts) {
             seen.add(more);
         }
         self.add_quality(&unsent.quality);

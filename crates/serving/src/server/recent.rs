@@ -1,13 +1,14 @@
 //! Remembers predictions for a while, so that they can be compared with labels that arrive later.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bonfire_client::text::exact;
 use bonfire_domain::classes::ClassCounts;
 use bonfire_domain::dataset::OutputShape;
 use bonfire_domain::meaning::beginning;
 use bonfire_proto::bodies::Quality;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::batches::ModelMetadata;
@@ -45,7 +46,7 @@ impl Recent {
             // Texts have no labels.
             _ => return,
         };
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         entries.rows += rows.len();
         let entry = Entry {
             model: Some(Arc::clone(model)),
@@ -70,7 +71,7 @@ impl Recent {
     /// # Errors
     /// The request already has labels, or they do not match its rows.
     pub fn compare(&self, request: &str, labels: &[Value]) -> Result<Option<u64>, String> {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         let Some(entry) = entries.by_request.get_mut(request) else {
             return Ok(None);
         };

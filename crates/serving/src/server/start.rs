@@ -1,12 +1,13 @@
 //! Loads a model, and opens the port of its server.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bonfire_client::api::Api;
 use bonfire_client::{Connection, Error, Reporter};
 use bonfire_proto::bodies::Announcement;
+use parking_lot::RwLock;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 

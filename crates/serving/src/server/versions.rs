@@ -1,12 +1,13 @@
 //! The versions of a model that answer requests: the current one and, during a rollout, a candidate
 //! that is compared with it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::dataset::OutputShape;
 use bonfire_proto::bodies::{Counts, FailedRequest, Version};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use serde_json::{Map, Value, json};
 
 use super::Problem;
@@ -108,9 +109,7 @@ impl Candidate {
     }
 
     fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.comparison
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.comparison.lock()
     }
 
     /// Returns the counts since the last call.
@@ -172,10 +171,7 @@ fn failed_request(problem: &Problem, rows: &[Map<String, Value>]) -> FailedReque
 
 /// The versions that are active now.
 pub fn read(versions: &RwLock<Versions>) -> Versions {
-    versions
-        .read()
-        .unwrap_or_else(PoisonError::into_inner)
-        .clone()
+    versions.read().clone()
 }
 
 impl Versions {

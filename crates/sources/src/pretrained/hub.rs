@@ -8,7 +8,6 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bonfire_client::api::escape;
@@ -16,6 +15,7 @@ use bonfire_client::{Error, ErrorKind, Reporter, cannot_write};
 use bonfire_domain::hex;
 use bonfire_domain::network::CONFIG;
 use http::HeaderMap;
+use parking_lot::Mutex;
 use ring::digest::{Context, SHA256};
 use tempfile::NamedTempFile;
 
@@ -235,7 +235,7 @@ impl Snapshot {
         let url = server.access.url.clone();
         let downloaded = server.download(&url, &path).await;
         downloaded.map_err(|failure| self.explain(failure, None))?;
-        let mut kept = self.uncached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.uncached.lock();
         kept.push(file);
         Ok(path)
     }

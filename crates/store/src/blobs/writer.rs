@@ -62,14 +62,14 @@ impl BlobWriter {
             return Err(self.io_error("sync", error));
         }
         let renamed = {
-            let _no_deletion = self.blobs.verified();
+            let _no_deletion = self.blobs.verified.lock();
             fs::rename(&self.part, self.blobs.path(self.digest))
         };
         if let Err(error) = renamed {
             return Err(self.io_error("rename", error));
         }
         sync_dir(&self.blobs.dir)?;
-        self.blobs.verified().insert(self.digest);
+        self.blobs.verified.lock().insert(self.digest);
         let _ = fs::remove_file(self.blobs.damaged(self.digest)); // usually there is none
         Ok(self.bytes)
     }

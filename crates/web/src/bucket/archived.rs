@@ -1,7 +1,9 @@
 //! Finds archived objects in the listings of S3. The library drops their storage class.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 const KEYS_MAX: usize = 5;
 /// Objects of `GLACIER_IR` can be read at once.
@@ -16,7 +18,7 @@ impl ArchivedKeys {
         let archived = xml.split("<Contents>").filter(|object| {
             element(object, "<StorageClass>").is_some_and(|class| CLASSES.contains(&class))
         });
-        let mut keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.0.lock();
         let room = KEYS_MAX - keys.len();
         keys.extend(
             archived
@@ -26,9 +28,7 @@ impl ArchivedKeys {
     }
 
     pub fn take(&self) -> Vec<String> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
-            .into_iter()
-            .collect()
+        std::mem::take(&mut *self.0.lock()).into_iter().collect()
     }
 }
 

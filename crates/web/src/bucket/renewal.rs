@@ -1,11 +1,12 @@
 //! Keeps credentials that expire, and gets new ones in the background while the old ones are still
 //! valid.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bonfire_domain::view::time_of;
 use object_store::CredentialProvider;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
 
@@ -92,14 +93,10 @@ impl<T> std::fmt::Debug for Renewed<T> {
 }
 
 impl<T> Inner<T> {
-    fn held(&self) -> MutexGuard<'_, Option<Held<T>>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The credentials if they are valid, and whether it is time to renew them.
     fn valid(&self) -> Option<(Arc<T>, bool)> {
         let now = SystemTime::now();
-        let held = self.held();
+        let held = self.held.lock();
         let Held {
             credential,
             schedule,
@@ -112,7 +109,7 @@ impl<T> Inner<T> {
     async fn renew(self: Arc<Self>, _turn: OwnedMutexGuard<()>) -> Result<Arc<T>, Problem> {
         let fetched = self.source.fetch().await;
         let now = SystemTime::now();
-        let mut held = self.held();
+        let mut held = self.held.lock();
         if fetched.is_err()
             && let Some(schedule) = held.as_mut().and_then(|held| held.schedule.as_mut())
         {

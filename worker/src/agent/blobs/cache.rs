@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
+use parking_lot::{Mutex, MutexGuard};
 
 use derived::{size_of_entry, source_of};
 pub use space::share_for_rows;
@@ -294,10 +295,7 @@ impl Cache {
     }
 
     fn lock(&self) -> MutexGuard<'_, CacheState> {
-        self.inner
-            .state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.inner.state.lock()
     }
 }
 

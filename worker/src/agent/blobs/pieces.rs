@@ -9,13 +9,14 @@ mod store;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bonfire_data::files::{Pack, PackChecksums, Span};
 use bonfire_domain::Digest;
 use bonfire_proto::client::ClientError;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, spawn_blocking};
 

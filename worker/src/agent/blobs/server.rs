@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bonfire_domain::Digest;
@@ -20,6 +20,7 @@ use bonfire_runtime::protocol::frames::{
 };
 use bonfire_store::free_bytes;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
@@ -122,10 +123,6 @@ fn is_from_other_account(stream: &UnixStream) -> bool {
         .is_ok_and(|peer| peer.uid() != nix::unistd::geteuid().as_raw())
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Reads a length, and that many bytes.
 async fn read_frame(stream: &mut UnixStream, bytes_max: usize) -> io::Result<Vec<u8>> {
     let length = stream.read_u32_le().await? as usize;
@@ -167,7 +164,7 @@ impl Transfers {
         let response = match &result {
             Ok(bytes) => BlobResponse::Done(bytes.len() as u64),
             Err(error @ FetchError::Gone { digest, .. }) => {
-                lock(&self.lost_blobs).insert(*digest);
+                self.lost_blobs.lock().insert(*digest);
                 BlobResponse::Gone(error.to_string())
             }
             Err(error) => BlobResponse::Failed(error.to_string()),
@@ -288,7 +285,7 @@ impl Transfers {
                 }
             }
         };
-        lock(&self.uploaded).push(uploaded);
+        self.uploaded.lock().push(uploaded);
         Ok(())
     }
 
@@ -297,7 +294,9 @@ impl Transfers {
     async fn refresh_uploads(self: Arc<Self>) -> io::Result<()> {
         loop {
             tokio::time::sleep(REFRESH_INTERVAL).await;
-            let digests: Vec<Digest> = lock(&self.uploaded)
+            let digests: Vec<Digest> = self
+                .uploaded
+                .lock()
                 .iter()
                 .map(|blob| blob.digest)
                 .collect();

@@ -5,16 +5,15 @@
 //! report a missing engine.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bonfire_launch::container::Owner;
 use bonfire_launch::container::runtime::Engine;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
-
-use super::lock;
 
 /// Time between two checks while the engine answers.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -53,7 +52,7 @@ impl EngineWatch {
     }
 
     pub fn problem(&self) -> Option<String> {
-        lock(&self.problem).clone()
+        self.problem.lock().clone()
     }
 
     /// Checks the engine now. If the last check has failed, returns that error at once.
@@ -102,7 +101,7 @@ impl EngineWatch {
             .await
             .unwrap_or_else(|_| Err("cannot start a thread".to_owned()));
 
-        *lock(&self.problem) = if self.is_needed() {
+        *self.problem.lock() = if self.is_needed() {
             result.clone().err()
         } else {
             None

@@ -7,7 +7,7 @@ mod inputs;
 mod seal;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bonfire_data::files::{Fence, Index};
 use bonfire_domain::Digest;
@@ -17,6 +17,7 @@ use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Program;
 use bonfire_runtime::protocol::ends::damaged_dataset;
 use bonfire_runtime::protocol::frames::LocalProgram;
+use parking_lot::Mutex;
 
 use self::folder::{FolderUse, FolderUsers};
 use super::{Loader, LoaderRequest, from_data_error};
@@ -174,12 +175,7 @@ impl Loader {
     }
 
     async fn tree(&self, sources: &Sources) -> Result<Arc<Tree>, AttemptEnd> {
-        let trees = || {
-            self.files
-                .trees
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
+        let trees = || self.files.trees.lock();
         if let Some(tree) = trees().get(&sources.key).and_then(Weak::upgrade) {
             return Ok(tree);
         }

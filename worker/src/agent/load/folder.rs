@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bonfire_domain::Digest;
 use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::model::outputs::Writer;
 use bonfire_domain::model::secrets::{is_unusual, submitted_secrets};
 use bonfire_domain::spec::{Program, Spec};
+use parking_lot::Mutex;
 
 use super::Loader;
 use crate::agent::outputs::{AttemptFolders, LockedTrialFolder, OutputStorage, TRIAL_PREFIX};
@@ -52,10 +53,7 @@ impl Loader {
         let name = format!("{TRIAL_PREFIX}{trial}-{}", self.members_before(order));
         let path = self.host.spool.join(name);
         let lock = {
-            let mut locks = self
-                .folder_locks
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut locks = self.folder_locks.lock();
             locks.retain(|_, lock| Arc::strong_count(lock) > 1);
             Arc::clone(locks.entry(path.clone()).or_default())
         };

@@ -3,7 +3,7 @@
 //! worker does the work. A manifest is *accepted* once the coordinator has recorded it.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bonfire_domain::dataset::{DatasetFile, Preparation};
@@ -13,6 +13,7 @@ use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Separate;
 use bonfire_domain::{Digest, Slot, SweepId};
 use bonfire_runtime::protocol::frames::PrepareOrder;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::lease::PollBackoff;
@@ -71,11 +72,11 @@ impl Loader {
         sweep: Option<SweepId>,
     ) -> Result<Arc<String>, AttemptEnd> {
         let data = {
-            let mut prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut prepared = self.prepared.lock();
             Arc::clone(prepared.entry(preparation.key()).or_default())
         };
 
-        let holder_progress = || data.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let holder_progress = || data.progress.lock();
         let stage = self.progress.begin(Activity::PreparingRows, 0);
         let mut lock = pin!(data.manifest.lock());
         let mut manifest = loop {

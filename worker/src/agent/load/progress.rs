@@ -1,12 +1,13 @@
 //! Tracks an attempt's progress with downloading and preparing its data, for heartbeats.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::AttemptId;
 use bonfire_domain::messages::order::{Activity, Loading};
+use parking_lot::{Mutex, MutexGuard};
 
 /// An attempt reports no progress until it has been loading for this long.
 const SHOWN_AFTER: Duration = Duration::from_millis(500);
@@ -109,7 +110,7 @@ impl LoadProgress {
     }
 
     fn lock(&self) -> MutexGuard<'_, LoadingState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

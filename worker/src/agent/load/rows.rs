@@ -1,8 +1,6 @@
 //! Decides which prepared rows of an attempt are downloaded up front, and how the remaining rows
 //! are streamed in batches called pieces.
 
-use std::sync::PoisonError;
-
 use bonfire_data::Order;
 use bonfire_domain::dataset::{
     BlobRef, DatasetFile, Embedded, Encoding, Preparation, PreparedManifest,
@@ -258,11 +256,7 @@ impl Loader {
         slot: Slot,
         pins: &mut Vec<Pin>,
     ) -> Result<Vec<LocalBlob>, AttemptEnd> {
-        let missing_blobs = || {
-            self.missing_blobs
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
+        let missing_blobs = || self.missing_blobs.lock();
         let files = download.files([manifest]);
         if !manifest
             .blobs()

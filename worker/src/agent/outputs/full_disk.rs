@@ -1,7 +1,9 @@
 //! Finds out whether a program has failed because another program has filled the worker's disk.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::folder::AttemptFolders;
 use super::list::walk;
@@ -43,7 +45,7 @@ impl LastFullDisk {
             return None;
         };
 
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         let earlier_bytes = last
             .filter(|last| last.time.elapsed() < REMEMBER_FOR)
             .map(|last| last.bytes);

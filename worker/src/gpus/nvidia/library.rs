@@ -8,11 +8,12 @@
 //!   still works. So the library is reloaded when its file is replaced, and after a failure.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
+use parking_lot::{Mutex, MutexGuard};
 
 const FILE: &str = "libnvidia-ml.so.1";
 
@@ -88,5 +89,5 @@ pub(super) fn cache_session(session: Arc<Nvml>, device: &str, is_broken: bool) {
 }
 
 fn lock() -> MutexGuard<'static, Library> {
-    LIBRARY.lock().unwrap_or_else(PoisonError::into_inner)
+    LIBRARY.lock()
 }

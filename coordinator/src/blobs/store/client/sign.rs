@@ -2,7 +2,6 @@
 //! client's blobs pass through the coordinator.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bonfire_proto::backoff::BackoffSchedule;
@@ -13,6 +12,7 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method};
 use object_store::Error;
 use object_store::signer::SignedUrlOptions;
+use parking_lot::Mutex;
 
 use super::{Client, PROBE, TIMEOUT, fault_kind};
 use crate::config::store::{FaultKind, StoreFault};
@@ -36,19 +36,13 @@ pub(super) struct Signing {
 
 impl Signing {
     fn is_disabled(&self) -> bool {
-        let last_failure = self
-            .last_failure
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let last_failure = self.last_failure.lock();
         self.is_refused.load(Ordering::Relaxed)
             || last_failure.is_some_and(|time| time.elapsed() < SIGN_PAUSE)
     }
 
     fn note_failure(&self, problem: &str) {
-        *self
-            .last_failure
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.last_failure.lock() = Some(Instant::now());
         if !self.is_failure_logged.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 problem,

@@ -1,7 +1,7 @@
 //! The blobs of a fleet, for work that blocks its thread.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bonfire_data::DataError;
 use bonfire_data::files::Store;
@@ -9,6 +9,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_proto::blobs::HttpClient;
 use bonfire_proto::client::ClientError;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -44,13 +45,13 @@ impl FleetStore {
         let own = Arc::clone(&store);
         let result = tokio::select! {
             result = tokio::task::spawn_blocking(move || work(&own)) => result,
-            never = keep_files(&store.blobs, || lock(&store.needed).clone()) => match never {},
+            never = keep_files(&store.blobs, || store.needed.lock().clone()) => match never {},
         };
         match result.map_err(|e| Error::failed(format!("the transfer ended early: {e}")))? {
             Ok(value) => Ok(value),
             Err(DataError::Cancelled) => Err(Error::failed("interrupted")),
             Err(error @ DataError::Download(_)) => {
-                let failure = lock(&store.failure).take();
+                let failure = store.failure.lock().take();
                 Err(failure.unwrap_or_else(|| error.into()))
             }
             Err(error) => Err(error.into()),
@@ -66,7 +67,7 @@ impl FleetStore {
             .block_on(self.stop.run_until_cancelled(request));
         result.ok_or(DataError::Cancelled)?.map_err(|error| {
             let inner = io::Error::other(error.to_string());
-            *lock(&self.failure) = Some(error.into());
+            *self.failure.lock() = Some(error.into());
             DataError::Download(inner)
         })
     }
@@ -74,7 +75,7 @@ impl FleetStore {
 
 impl Store for FleetStore {
     fn has(&self, blob: BlobRef) -> Result<bool, DataError> {
-        lock(&self.needed).push(blob.digest);
+        self.needed.lock().push(blob.digest);
         Ok(self.wait(self.blobs.size(blob.digest))? == Some(blob.bytes))
     }
 
@@ -85,11 +86,7 @@ impl Store for FleetStore {
     fn put(&self, content: Vec<u8>) -> Result<BlobRef, DataError> {
         let bytes = content.len() as u64;
         let digest = self.wait(self.blobs.put(content.into()))?;
-        lock(&self.needed).push(digest);
+        self.needed.lock().push(digest);
         Ok(BlobRef { digest, bytes })
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,9 +5,10 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 
 use bonfire_store::credentials::{Filter, Verdict, is_named_by};
+use parking_lot::Mutex;
 
 use super::{BYTES_MAX, FILES_MAX, Files, IGNORE_FILE, is_not_found};
 
@@ -92,7 +93,7 @@ fn judge(filter: &Filter, path: &Path, is_named: bool) -> io::Result<Verdict> {
         filter: filter.clone(),
     };
 
-    let mut harmless = HARMLESS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut harmless = HARMLESS.lock();
     if harmless.contains(&judged) {
         return Ok(Verdict::Send);
     }

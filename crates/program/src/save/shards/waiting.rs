@@ -8,7 +8,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bonfire_domain::session::checkpoint_queue::QueueRetention;
 use bonfire_domain::session::checkpoint_uploads::lost_checkpoint;
@@ -16,6 +16,7 @@ use bonfire_runtime::executor::outbox::Outbox;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 use bonfire_runtime::protocol::spool::note_saved;
+use parking_lot::Mutex;
 
 use super::super::checkpoint::{CheckpointPosition, PendingCheckpoint};
 use super::{LocalShardFiles, delete};
@@ -82,7 +83,7 @@ impl CheckpointWriteQueue {
         copy: Option<PathBuf>,
         pending: &PendingCheckpoint,
     ) -> QueuedCheckpointKey {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.own_count += 1;
         let key = QueuedCheckpointKey::Own(queue.own_count);
         queue.entries.push(QueuedCheckpoint {
@@ -110,7 +111,7 @@ impl CheckpointWriteQueue {
             paths: paths.filter(|path| !path.ends_with(BESIDE)).collect(),
             copy: Some(files.folder.clone()),
         };
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.entries.push(entry);
         if files.is_complete {
             queue.newest = files.checkpoint_number;
@@ -122,7 +123,7 @@ impl CheckpointWriteQueue {
     }
 
     pub fn set_value(&self, step: u64, value: f64) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         let positions = queue.entries.iter_mut().filter_map(|e| e.position.as_mut());
         for position in positions.filter(|position| position.step == step) {
             position.value = Some(value);
@@ -151,13 +152,13 @@ impl CheckpointWriteQueue {
     }
 
     pub fn newest(&self) -> u64 {
-        self.lock().newest
+        self.queue.lock().newest
     }
 
     /// On the first worker: drops shared checkpoints that are replaced by a checkpoint which all
     /// workers have, and returns the dropped numbers.
     pub fn drop_shared(&self, count_max: usize) -> Vec<u64> {
-        let newest = self.lock().newest_of_all;
+        let newest = self.queue.lock().newest_of_all;
         let is_everywhere =
             |key| matches!(key, QueuedCheckpointKey::Shared(number) if number <= newest);
         let dropped = self.drop_replaced(count_max, is_everywhere).into_iter();
@@ -168,7 +169,7 @@ impl CheckpointWriteQueue {
 
     /// Applies what the workers have told each other.
     pub fn agree(&self, newest_of_all: u64, dropped: &[u64]) {
-        self.lock().newest_of_all = newest_of_all;
+        self.queue.lock().newest_of_all = newest_of_all;
         self.drop_all(
             |key| matches!(key, QueuedCheckpointKey::Shared(number) if dropped.contains(&number)),
         );
@@ -179,17 +180,14 @@ impl CheckpointWriteQueue {
         count_max: usize,
         is_candidate: impl Fn(QueuedCheckpointKey) -> bool,
     ) -> Vec<QueuedCheckpointKey> {
-        let queue = self.lock();
+        let queue = self.queue.lock();
         let entries = queue
             .entries
             .iter()
             .filter(|entry| entry.is_complete && is_candidate(entry.key));
         let positions = entries.clone().filter_map(|entry| entry.position);
         let values: Vec<_> = positions.map(|at| (at.step, at.value)).collect();
-        let retention = self.retention.lock();
-        let steps = retention
-            .unwrap_or_else(PoisonError::into_inner)
-            .superseded(&values);
+        let steps = self.retention.lock().superseded(&values);
         let replaced = entries.filter(|entry| {
             entry
                 .position
@@ -215,12 +213,8 @@ impl CheckpointWriteQueue {
     }
 
     fn take(&self, is_selected: impl Fn(QueuedCheckpointKey) -> bool) -> Vec<QueuedCheckpoint> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         let taken = queue.entries.extract_if(.., |entry| is_selected(entry.key));
         taken.collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WriteQueueState> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,10 +1,10 @@
 //! Connects to the brokers of Kafka, and explains why that fails.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bonfire_client::{Error, ErrorKind};
 use bonfire_web::{CERTIFICATES, variable};
+use parking_lot::{Mutex, MutexGuard};
 use percent_encoding::percent_decode_str;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
@@ -40,7 +40,7 @@ pub struct LastError(Mutex<Option<(Code, String)>>);
 
 impl LastError {
     fn get(&self) -> MutexGuard<'_, Option<(Code, String)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,11 +1,12 @@
 //! The keys in a profile. Tools such as saml2aws replace temporary keys there, and the files do not
 //! say when keys expire.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
+use parking_lot::Mutex;
 
 use super::profile::Profile;
 
@@ -44,7 +45,7 @@ impl CredentialProvider for ProfileKeys {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.0.lock();
         if held.1.elapsed() >= READ_INTERVAL {
             // A file that is just being rewritten has no keys.
             *held = (

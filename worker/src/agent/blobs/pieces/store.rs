@@ -12,10 +12,11 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bonfire_domain::Digest;
 use bonfire_runtime::machine;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::agent::blobs::cache::{Cache, Pin};
@@ -123,7 +124,7 @@ impl RangeStore {
 
     /// Keeps the newest segments in the cache as long as any caller holds the returned pin.
     pub(super) fn pin_newest(&self) -> Arc<Mutex<Pin>> {
-        let mut shared = lock(&self.pin);
+        let mut shared = self.pin.lock();
         let pin = shared
             .upgrade()
             .unwrap_or_else(|| Arc::new(Mutex::new(self.cache.pin([]))));
@@ -140,7 +141,7 @@ impl RangeStore {
         let mut parts = Vec::new();
         let mut missing = Vec::new();
         let mut total = 0;
-        let map = lock(&self.map);
+        let map = self.map.lock();
         for (number, (blob, range)) in ranges.enumerate() {
             let target = |position: u64| total + (position - range.start) as usize;
             let mut position = range.start;
@@ -186,7 +187,9 @@ impl RangeStore {
 
     /// Reads parts that all lie in the same segment.
     fn read_parts(&self, parts: &[SegmentRange], into: &mut [u8]) -> io::Result<()> {
-        let path = lock(&self.map)
+        let path = self
+            .map
+            .lock()
             .segments
             .get(&parts[0].segment)
             .map(|segment| segment.path.clone());
@@ -198,7 +201,7 @@ impl RangeStore {
     }
 
     fn forget(&self, segment: u64) {
-        let mut map = lock(&self.map);
+        let mut map = self.map.lock();
         let Some(forgotten) = map.segments.remove(&segment) else {
             return;
         };
@@ -210,7 +213,7 @@ impl RangeStore {
 
     /// Decides how to get the first bytes of `range`, which must not be empty.
     pub(super) fn next(self: &Arc<RangeStore>, blob: Digest, range: Range<u64>) -> NextStep {
-        let mut map = lock(&self.map);
+        let mut map = self.map.lock();
         if let Some((_, extent)) = map.find(blob, range.start) {
             return match &extent.location {
                 ExtentLocation::Stored { .. } => {
@@ -239,9 +242,9 @@ impl RangeStore {
 
     fn append(&self, source: Digest, bytes: &[u8]) -> io::Result<ExtentLocation> {
         let length = bytes.len() as u64;
-        let mut current = lock(&self.writer);
+        let mut current = self.writer.lock();
         let is_usable = |writer: &mut Writer| {
-            let has_segment = lock(&self.map).segments.contains_key(&writer.segment);
+            let has_segment = self.map.lock().segments.contains_key(&writer.segment);
             has_segment && writer.free.start + length <= writer.free.end
         };
         let mut writer = match current.take_if(is_usable) {
@@ -272,10 +275,12 @@ impl RangeStore {
             .max(bytes_min);
         let name = Digest::of(&machine::random()?.to_le_bytes());
 
-        let pinned =
-            lock(&self.map).newest((capacity / 2).min(PINNED_BYTES_MAX).saturating_sub(bytes));
-        if let Some(pin) = lock(&self.pin).upgrade() {
-            lock(&pin).replace(pinned.into_iter().chain([name]));
+        let pinned = self
+            .map
+            .lock()
+            .newest((capacity / 2).min(PINNED_BYTES_MAX).saturating_sub(bytes));
+        if let Some(pin) = self.pin.lock().upgrade() {
+            pin.lock().replace(pinned.into_iter().chain([name]));
         }
         self.cache.evict_to_fit(bytes);
         self.forget_evicted();
@@ -285,7 +290,7 @@ impl RangeStore {
         // Set the full size now, so that the cache counts the whole segment from the start.
         file.set_len(bytes)?;
 
-        let mut map = lock(&self.map);
+        let mut map = self.map.lock();
         let segment = map.next_segment;
         map.next_segment += 1;
         map.segments.insert(segment, Segment { name, path, bytes });
@@ -300,7 +305,7 @@ impl RangeStore {
     /// without this cleanup the map would grow with the dataset.
     fn forget_evicted(&self) {
         loop {
-            let map = lock(&self.map);
+            let map = self.map.lock();
             let oldest = map.segments.first_key_value();
             let Some((&number, _)) = oldest.filter(|(_, segment)| !segment.path.exists()) else {
                 return;
@@ -345,7 +350,7 @@ impl Drop for Claim {
     fn drop(&mut self) {
         let key = (self.blob, self.range.start);
         let end = self.range.end;
-        let mut map = lock(&self.store.map);
+        let mut map = self.store.map.lock();
         // The segment may have been forgotten since the bytes were written. Then nothing would ever
         // remove the extent.
         let has_segment = |location: &ExtentLocation| {
@@ -358,10 +363,6 @@ impl Drop for Claim {
             None => map.extents.remove(&key),
         };
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -448,7 +449,7 @@ mod tests {
                 .sum();
             assert!(bytes <= 1_600, "{bytes}");
         }
-        assert!(lock(&store.map).extents.len() < 50);
+        assert!(store.map.lock().extents.len() < 50);
         store.cache.evict_unpinned(false);
         assert_eq!(
             missing(&store, &[0..1, 9_200..10_000, 9_100..9_200]),

@@ -9,13 +9,14 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bonfire_data::files::Unpacker;
 use bonfire_domain::dataset::{BlobRef, DatasetFile};
 use bonfire_domain::messages::order::{Activity, StartOrder};
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::{Digest, TrialId};
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{Sources, seal};
@@ -107,12 +108,7 @@ impl Loader {
             bytes,
             blobs,
         } = plan;
-        let users = || {
-            self.files
-                .folders
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
+        let users = || self.files.folders.lock();
 
         let trial = order.id.trial;
         let copies_in_use: BTreeMap<u32, Arc<FolderCopy>> = users()
