@@ -13,6 +13,7 @@ use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use bonfire_domain::model::secrets::token::PROOF_HEADER;
 use bonfire_proto::bodies::{ErrorBody, ErrorCode};
 use bonfire_proto::forwarded_for;
 use bytes::Bytes;
@@ -312,6 +313,11 @@ pub(crate) async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
+    let question = request.headers().get(PROOF_HEADER);
+    if let Some(answer) = question.and_then(|text| rules.tokens.prove(text.to_str().ok()?)) {
+        return [(PROOF_HEADER, answer)].into_response();
+    }
+
     let span = request_span::of(request.method(), request.uri().path());
     let began = Instant::now();
     let deletions = old_cookies::deletions(request.headers());

@@ -1,11 +1,12 @@
 //! Sends requests to MLflow's REST API, and explains refusals.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use bonfire_domain::model::secrets::token::PROOF_HEADER;
 use bonfire_proto::Token;
 use bonfire_web::{RequestBuilder, Response, retry_after, variable};
 use http::{StatusCode, header};
+use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -92,7 +93,7 @@ impl Client {
 
     /// Waits for the end of a pause that the server has asked for. Each request does this, too.
     pub async fn await_pause(&self) {
-        let end = *self.not_before();
+        let end = *self.not_before.lock();
         tokio::time::sleep_until(end).await;
     }
 
@@ -120,13 +121,25 @@ impl Client {
             .await
     }
 
-    fn not_before(&self) -> MutexGuard<'_, Instant> {
-        self.not_before
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    /// Asks whether the server is the fleet of a token that is held back.
+    async fn ask_for_proof(&self) -> Result<(), Failure> {
+        let Some(proof) = self.login.needed_proof(&self.is_own) else {
+            return Ok(());
+        };
+        let request = self.http.get(format!("{}/health", self.address));
+        let response = request.header(PROOF_HEADER, proof.question).send().await;
+        let response = response.map_err(unreachable)?;
+        // A proxy answers like this while the fleet is down.
+        if !response.status().is_server_error() {
+            let answer = response.headers().get(PROOF_HEADER);
+            self.login
+                .set_has_proof(answer.is_some_and(|text| *text == proof.answer));
+        }
+        Ok(())
     }
 
     async fn send(&self, mut request: RequestBuilder) -> Result<Response, Failure> {
+        self.ask_for_proof().await?;
         if let Some(login) = self
             .login
             .header(&self.is_own)
@@ -152,7 +165,7 @@ impl Client {
             _ => None,
         };
         if let Some(pause) = pause {
-            let mut end = self.not_before();
+            let mut end = self.not_before.lock();
             *end = (*end).max(Instant::now() + pause);
         }
         Err(self.refusal(status, pause, &read(response).await.unwrap_or_default()))

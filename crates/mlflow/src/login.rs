@@ -2,9 +2,12 @@
 //! also put the token of a fleet there, to log to that fleet. Such a token must reach no other
 //! server.
 
+use std::sync::OnceLock;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bonfire_domain::model::secrets::token::{candidates, has_checksum};
+use bonfire_domain::Digest;
+use bonfire_domain::model::secrets::token::{TokenProof, candidates, has_checksum};
 use bonfire_proto::Token;
 use bonfire_web::ini::ini_section;
 use bonfire_web::{Url, variable};
@@ -19,6 +22,8 @@ pub struct MlflowLogin {
     /// As in MLflow's client, a password comes before a token.
     credentials: Vec<Credential>,
     meant_for: MeantFor,
+    /// Whether the server has answered [`MlflowLogin::needed_proof`] correctly.
+    has_proof: OnceLock<bool>,
 }
 
 /// One way to log in.
@@ -89,6 +94,7 @@ impl MlflowLogin {
         MlflowLogin {
             credentials,
             meant_for,
+            has_proof: OnceLock::new(),
         }
     }
 
@@ -100,6 +106,20 @@ impl MlflowLogin {
             .iter()
             .find(|credential| self.objection(credential, &is_own).is_none())
             .map(|credential| credential.header.as_str())
+    }
+
+    /// What the server must answer to get a token that is held back. `None` if there is no such
+    /// token, or if the server has answered.
+    pub fn needed_proof(&self, is_own: impl Fn(&Token) -> bool) -> Option<TokenProof> {
+        if self.has_proof.get().is_some() || self.header(&is_own).is_some() {
+            return None;
+        }
+        let token = Token::parse(&self.credentials.first()?.secret).ok()?;
+        (!is_own(&token)).then(|| TokenProof::of(Digest::of(token.expose().as_bytes())))
+    }
+
+    pub fn set_has_proof(&self, has_proof: bool) {
+        self.has_proof.get_or_init(|| has_proof);
     }
 
     /// Why a credential is not sent, and what to do about it.
@@ -138,6 +158,7 @@ impl MlflowLogin {
         }
 
         let is_of_other_fleet = match self.meant_for {
+            _ if self.has_proof.get() == Some(&true) => false,
             MeantFor::ThisServer => false,
             MeantFor::AnotherServer => !tokens.is_empty(),
             // Other servers use secrets of 64 digits, too, but add no checksum or fingerprint.
@@ -149,7 +170,7 @@ impl MlflowLogin {
         };
         is_of_other_fleet.then(|| {
             format!(
-                "{variable} has the form of a fleet's token, which is sent only to the server in {URI}: set this server's own credentials, or set {URI} to its address"
+                "{variable} has the form of a fleet's token, which is sent only to that fleet or to the server in {URI}: set this server's own credentials, or set {URI} to its address"
             )
         })
     }

@@ -53,18 +53,25 @@ def test_a_folder_and_a_server_are_taken_over(tmp_path, monkeypatch):
         for _ in range(2):  # the second time there is nothing new
             first.run("import", "mlflow", str(tmp_path))
         check(MlflowClient(first.url), run, tmp_path / "a")
+        monkeypatch.delenv("MLFLOW_TRACKING_URI")  # the first fleet proves that the token is its own
         second.run("import", "mlflow", first.url, "--experiment", "old one")
         monkeypatch.setenv("MLFLOW_TRACKING_TOKEN", second.token)
         check(MlflowClient(second.url), run, tmp_path / "b")
 
 
 class Stranger(BaseHTTPRequestHandler):
-    """Notes each login, and refuses it."""
+    """Notes each login, and refuses it. Pretends to have any token."""
 
     def do_POST(self):
         self.rfile.read(int(self.headers["Content-Length"]))
         self.server.logins.append(self.headers["Authorization"])
         self.send_response(401)
+        self.end_headers()
+
+    def do_GET(self):
+        self.server.logins += self.headers.get_all("Authorization", [])
+        self.send_response(200)
+        self.send_header("bonfire-token-proof", self.headers["bonfire-token-proof"])
         self.end_headers()
 
     def log_message(self, *_):

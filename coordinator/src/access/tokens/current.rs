@@ -5,17 +5,19 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bonfire_domain::admission::user_limits::UserLimits;
+use bonfire_domain::model::secrets::token::TokenProof;
 use bonfire_domain::view::time_text;
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::Token;
+use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
 
-use super::{FILE, NamedToken, Role, all};
+use super::{FILE, NamedToken, Role, all, digest};
 use crate::access::caller::Submitter;
 use crate::config::data_dir::{TOKEN, read_token};
 
@@ -159,9 +161,20 @@ impl Tokens {
         })
     }
 
+    /// The answer to the question of a [`TokenProof`], if its token is valid.
+    pub(crate) fn prove(&self, question: &str) -> Option<String> {
+        self.update(system_time());
+        let valid = self.0.valid.borrow();
+        let digests = valid.named.keys().copied().chain([digest(&valid.fleet)]);
+        let proof = digests
+            .map(TokenProof::of)
+            .find(|proof| proof.question == question);
+        proof.map(|proof| proof.answer)
+    }
+
     /// Why a named token with this secret is no longer valid, if there is one.
     pub(crate) fn why_ended(&self, secret: &[u8]) -> Option<String> {
-        let files = self.0.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let files = self.0.files.lock();
         let digest = Digest::of(secret);
         let token = files.named.iter().find(|token| token.digest == digest)?;
         let (what, at) = match token.revoked {
@@ -219,7 +232,7 @@ impl Tokens {
     /// read from that file stay valid.
     pub(crate) fn update(&self, now: WallMs) {
         let TokensInner { data, files, valid } = &*self.0;
-        let mut files = files.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = files.lock();
         let mut fleet = self.fleet();
         let mut problem = String::new();
         match read_token(&data.join(TOKEN)) {

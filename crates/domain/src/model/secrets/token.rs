@@ -23,6 +23,27 @@ pub fn has_checksum(digits: &[u8]) -> bool {
         && checksum(&digits[..RANDOM_DIGITS]).as_bytes() == &digits[RANDOM_DIGITS..]
 }
 
+/// The header of a [`TokenProof`], in a request and in its response.
+pub const PROOF_HEADER: &str = "bonfire-token-proof";
+
+/// Lets a client find out whether a server has a token, before it sends the token there. Neither
+/// text reveals the token or its digest, and the answer does not follow from the question.
+pub struct TokenProof {
+    pub question: String,
+    pub answer: String,
+}
+
+impl TokenProof {
+    /// - `token`: the digest of its secret.
+    pub fn of(token: Digest) -> TokenProof {
+        let derive = |part: &[u8]| Digest::of(&[part, &token.0].concat()).hex();
+        TokenProof {
+            question: derive(b"question"),
+            answer: derive(b"answer"),
+        }
+    }
+}
+
 fn checksum(random: &[u8]) -> String {
     hex(&Digest::of(random).0[..(DIGITS - RANDOM_DIGITS) / 2])
 }
