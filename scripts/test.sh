@@ -3,8 +3,8 @@
 # permission is skipped. With CI=true such a test fails, unless tests/may-skip.txt names it. The script ends with the time of each part,
 # and with the skipped tests.
 #
-#   scripts/test.sh                       all Rust tests, and the Python tests in tests/python/core.txt; needs no root
-#   scripts/test.sh --all                 all tests but the soaks; installs PyTorch (3 GB), a browser and databases
+#   scripts/test.sh                       the Rust tests, and the Python tests in tests/python/core.txt; needs no root
+#   scripts/test.sh --all                 all tests but the soaks, such as `slow`; installs PyTorch (3 GB), a browser and databases
 #   scripts/test.sh -p CRATE [ARGUMENTS]  builds and runs only the tests of this crate; --lib, --test NAME or a filter chooses some of them
 #   scripts/test.sh ARGUMENTS             builds everything, and runs the Rust tests that nextest chooses with these arguments
 # shellcheck disable=SC2329 # functions are called by `part` and `trap`
@@ -85,7 +85,7 @@ fi
 # The Rust tests run while the Python tests wait. In a pipe, unlike in the background, both get Ctrl-C.
 rust_tests() {
   # Without --tests, it would also build the examples, which no test runs.
-  part "Rust tests" nextest --workspace --tests --no-fail-fast --status-level slow >&2
+  part "Rust tests" nextest --workspace --tests --profile quick --no-fail-fast --status-level slow >&2
 }
 # The tests wait about half of their time. Each file stays in one process, because its tests share fleets and servers.
 rust_tests 2>"$notes/rust" | part "Python tests" scripts/python.sh -m pytest --quiet --numprocesses $((2 * $(nproc))) --maxprocesses 8 --dist loadfile \

@@ -1,4 +1,4 @@
-# The jobs `lint` and `test` together are .ci/run. The soaks here check builds that do not fit into .ci/run.
+# The job `lint` and the first command of `test` are .ci/run. The soaks here have builds and tests that do not fit into .ci/run.
 name: test
 
 on:
@@ -26,6 +26,9 @@ jobs:
           BONFIRE_ADVISORIES: "1"
 
   test:
+    strategy:
+      matrix:
+        command: [scripts/test.sh --all, scripts/soak.sh slow]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     # As root on Debian, the script installs the servers that the tests need. Tests of containers need namespaces of their own.
@@ -35,7 +38,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/prepare
-      - run: scripts/test.sh --all
+      - run: ${{ matrix.command }}
 
   gpu:
     runs-on: ubuntu-24.04

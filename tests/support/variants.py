@@ -1,4 +1,4 @@
-"""Keeps similar variants of a slow test out of CI. `scripts/soak.sh variants` runs them."""
+"""Keeps similar variants of a slow test out of CI. `scripts/soak.sh slow` runs them."""
 
 from collections.abc import Collection, Iterable
 
@@ -7,4 +7,4 @@ import pytest
 
 def in_soak(variants: Iterable[str], similar: Collection[str]) -> list[object]:
     """The values for `parametrize`. Each of `similar` must take the same code path as a variant that stays in CI."""
-    return [pytest.param(name, marks=[pytest.mark.soak] if name in similar else []) for name in variants]
+    return [pytest.param(name, marks=[pytest.mark.slow] if name in similar else []) for name in variants]

@@ -158,6 +158,7 @@ def test_damaged_rows_are_prepared_again(fleet):
     assert train.read_bytes() == intact
 
 
+@pytest.mark.slow
 def test_pieces_come_directly_from_a_store_that_throttles(fleet, tmp_path):
     ranges = []
 

@@ -230,6 +230,7 @@ for pattern in [*PATTERNS.values(), "files/*1.bin", "odd/*", *FORMATS]:
 """
 
 
+@pytest.mark.slow
 def test_a_trial_gets_the_rows_of_a_run_by_hand_in_their_order(tmp_path):
     for kind in PATTERNS:
         write(tmp_path / "data", kind, 203, 6000)

@@ -48,6 +48,7 @@ def write_foreign_mark(data, renewal=0):
     (data / "new").rename(data / "owner")
 
 
+@pytest.mark.slow
 def test_setup_checkpoints_and_backups_keep_their_bytes(start, tmp_path):
     spec = {"kind": "sweep", "version": 1, "name": "job", "files": ["job.yaml"], "setup": "echo 12 layers > made"}
     spec |= {"command": ["cp", "made", "weights"], "checkpoint": {"files": "weights"}}

@@ -48,6 +48,7 @@ def test_a_dictionary_runs_on_this_machine(bonfire, capsys):
     assert sorted(os.listdir()) == ["bonfire-data", "train.py"]
 
 
+@pytest.mark.slow
 def test_a_changed_dictionary_does_not_repeat_the_setup(bonfire, tmp_path):
     for value in (1, 2):
         result = bonfire.run({**spec(values=[value]), "setup": f"echo ran >> {tmp_path}/setups"})

@@ -188,6 +188,7 @@ stop = 'kill $(cat {tmp_path}/$BONFIRE_JOB) || true'
     assert values(bonfire.tune(lambda x: x, {"x": [1, 2]}, pool="pool.toml", **GRID)) == [1, 2]
 
 
+@pytest.mark.slow
 def test_captured_tensors_on_two_workers(bonfire):
     text = """
 import bonfire, torch

@@ -5,6 +5,8 @@ import json
 import random
 from contextlib import suppress
 
+import pytest
+
 from real_fleet import RealFleet
 from support.paths import BONFIRE
 from support.waiting import wait_until
@@ -33,6 +35,7 @@ def rows(chance, count, has_drifted):
     return [(x, y, "yes" if x + (0 if has_drifted else y) > 0 else "no") for x, y in points]
 
 
+@pytest.mark.slow
 def test_accuracy_recovers_without_a_command(tmp_path):
     chance, fleet = random.Random(0), RealFleet(tmp_path, 3, None, BONFIRE)
 

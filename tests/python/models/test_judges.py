@@ -21,7 +21,6 @@ from judges.kinds import CUSTOM, TASKS, Case, kinds_of_schema
 from support import needs
 from support.fleet import fleet
 from support.paths import BONFIRE
-from support.variants import in_soak
 from support.waiting import wait_until
 
 SEEDS = int(os.environ.get("BONFIRE_JUDGE_SEEDS", "3"))
@@ -195,7 +194,8 @@ def search(case, **settings):
 
 
 @pytest.mark.parametrize("action", ["folds", "confirm", "pbt", "fork", "refit", "two workers"])
-@pytest.mark.parametrize("kind", in_soak(KINDS, similar=["linear"]))
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.slow
 def test_each_way_to_train_works_or_is_refused(new_case, kind, action):
     case = new_case(kind, TASKS[kind][0])
     settings = {"search__objective": {"metric": "valid.loss"}}

@@ -74,6 +74,7 @@ def test_a_kill_and_a_second_worker_change_no_bit(tmp_path, has_tokenizer):
         assert here.weights() == resumed
 
 
+@pytest.mark.slow
 def test_init_writes_a_llama_for_a_plain_text_and_it_can_be_fine_tuned(tmp_path):
     here = fill(tmp_path)
     here.run("init", "train.txt")

@@ -81,6 +81,7 @@ def here(tmp_path):
     return Shop(tmp_path)
 
 
+@pytest.mark.slow
 def test_a_linear_model_is_that_of_scikit_learn(here):
     here.run(
         "run", here.write(split={"by": "none"}, batch=300), "--set=train.epochs=600", "--set=checkpoint.every=never"
@@ -215,6 +216,7 @@ def test_settings_that_cannot_work_are_refused(here):
         assert expected in here.refusal("validate", here.write(**data)), data
 
 
+@pytest.mark.slow
 def test_init_proposes_networks_for_texts_and_images(here):
     rng = np.random.default_rng(0)
     sentence = lambda words: " ".join(rng.choice(["the", "sky", "leaf", "rose", "is"], words))  # noqa: E731

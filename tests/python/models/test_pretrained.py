@@ -111,6 +111,7 @@ def test_features_are_computed_only_once(here):
     assert [sweep["state"] for sweep in here.json("sweep", "list")] == ["completed"] * 2
 
 
+@pytest.mark.slow
 def test_a_kill_loses_only_one_piece_of_the_features(here):
     piece, run = 4096, ["run", here.spec("bert", batch=512), *HEAD, "--set=train.epochs=1"]
     tiny_networks.write_texts(here.path / "texts.csv", 6 * piece)
@@ -169,6 +170,7 @@ def test_a_folder_is_initialised_served_and_evaluated(here):
     assert 'src="data:image/' in page and "&lt;i&gt;wrong.png" in page and "<i>wrong" not in page
 
 
+@pytest.mark.slow
 def test_file_names_and_parquet_give_the_model_of_the_folder(here):
     here.run("run", here.spec("resnet"), *HEAD)
     expected = here.weights()

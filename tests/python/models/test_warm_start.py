@@ -165,6 +165,7 @@ def test_a_step_starts_from_the_winner_of_an_earlier_step(here):
     here.run("trial", "refit", steps[1]["best"]["trial"])
 
 
+@pytest.mark.slow
 def test_on_real_rows_with_a_new_class_a_warm_start_needs_fewer_steps(here):
     digits = pd.read_csv(ROOT / "configs/data/digits.csv")
     digits[:700].query("label != 9").to_csv(here.path / "rows.csv", index=False)

@@ -88,6 +88,7 @@ class History:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.slow
 def test_after_any_history_all_outputs_name_the_same_winner(here, seed):
     history = History(here, seed)
     history.check()

@@ -24,6 +24,7 @@ def weights(running, trial):
     return file.read_bytes()
 
 
+@pytest.mark.slow
 def test_memory_is_what_validate_says_also_for_a_resume_and_a_new_member(tmp_path):
     parameters = 16 * 640 * 641
     peaks = memory_peaks(tmp_path, {"hidden": [640], "layers": 17})
@@ -171,6 +172,7 @@ def test_int8_gives_the_same_bits_if_each_member_adds_a_slice(tmp_path):
     assert len(found) == 1
 
 
+@pytest.mark.slow
 def test_a_slow_member_is_named_and_gets_fewer_shards_with_the_same_bits(tmp_path):
     train = {"epochs": 12, "virtual_shards": 8, "evaluate": "never"}
     spec = write_spec(tmp_path, 6_400, 1_024, {"hidden": [384] * 3}, train=train, checkpoint={"every": "never"})

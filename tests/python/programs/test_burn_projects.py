@@ -13,6 +13,8 @@ from support import needs
 from support.paths import BONFIRE, ROOT
 from support.rust_programs import RustFleet, by_hand, printed
 
+pytestmark = pytest.mark.slow
+
 # An epoch has five batches. The last one is so short that a worker gets none of its rows.
 SMALL = {"images": 35, "batch_size": 8, "epochs": 3, "model.channels": 1}
 DIFFER = {"rows-differ"}

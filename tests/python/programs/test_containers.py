@@ -180,6 +180,7 @@ def test_a_worker_without_an_engine_only_gets_trials_without_an_image(tmp_path, 
         assert trial(up, boxed, "completed")["state"] == "completed"
 
 
+@pytest.mark.slow
 def test_containers_share_a_working_directory(up, tmp_path):
     save(tmp_path / "project" / "train.tar", *image("one", python=True))
     script = """

@@ -262,6 +262,7 @@ for epoch in range(3):
     assert list(spec["search"]["parameters"]) == ["lr", "dropout"]
 
 
+@pytest.mark.slow
 def test_the_present_values_are_those_of_the_command_and_not_the_defaults():
     Path("torch").rename("unused")
     script = """

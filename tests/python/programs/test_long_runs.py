@@ -2,9 +2,12 @@
 
 import re
 
+import pytest
+
 WAITS = 'until [ -e "$MARKS/end" ]; do %s; sleep 0.3; done'
 
 
+@pytest.mark.slow
 def test_a_long_log_has_its_beginning_its_newest_lines_and_its_end(ready):
     ready.submit(f"seq -f '%0999g' 20000; {WAITS % ':'}; echo last")
     ready.until(lambda: "020000" in ready.attempt("trial", "logs", "last/0", "--tail", 1).stdout)
@@ -22,6 +25,7 @@ def test_the_log_shows_a_progress_bar_before_its_end(ready):
     ready.until(lambda: "7/9000" in ready.attempt("trial", "logs", "last/0").stdout)
 
 
+@pytest.mark.slow
 def test_a_burst_of_objective_values_does_not_lose_the_worker(ready):
     script = r"""seq 40000 | sed 's/.*/{"step": &, "loss": -&}/' >>"$BONFIRE_METRICS" """
     ready.job(script, search={"objective": {"metric": "loss", "goal": "minimize"}})

@@ -50,6 +50,7 @@ def test_a_retry_completes_a_trial_only_with_a_value(tmp_path):
     assert (tmp_path / "kept").read_text() == "weights\n"
 
 
+@pytest.mark.slow
 def test_setup_follows_its_variables_and_serves_the_commands_of_the_worker(tmp_path, monkeypatch):
     """pytest stands for a command such as torchrun."""
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=":")

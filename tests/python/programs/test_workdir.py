@@ -289,6 +289,7 @@ backend-path = ["."]
 """
 
 
+@pytest.mark.slow
 def test_trials_have_the_packages_of_uv_and_their_own_copy_of_editable_ones(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=":")
     needs.program("uv")

@@ -42,6 +42,7 @@ def install(dist, folder) -> Path:
     return scripts
 
 
+@pytest.mark.slow
 def test_the_wheel_runs_the_main_example(dist, tmp_path):
     scripts = install(dist, tmp_path)
     run(scripts / "bonfire", "init", "--example", "digits", cwd=tmp_path)
@@ -113,6 +114,7 @@ TAKE_TICKET = """
 """
 
 
+@pytest.mark.slow
 def test_the_notebook_survives_an_interrupt_and_a_kill_and_runs_on_a_fleet(dist, tmp_path, monkeypatch):
     scripts = install(dist, tmp_path)
     missing = "import bonfire; bonfire.tune(lambda x: x, {'x': [1]}, goal='minimize')"

@@ -76,6 +76,7 @@ def test_the_readme_trains_on_two_workers_and_has_the_same_weights_after_a_kill(
     wait_until(lambda: max(saved_epochs(reader, "last").values()) == 55)
 
 
+@pytest.mark.slow
 def test_a_script_is_tuned_here_and_on_a_fleet_that_loses_a_worker(with_pytorch, tmp_path):
     reader, hold = with_pytorch, tmp_path / "hold"
     last_line = 'val_loss {loss:.6f}")\n'
@@ -107,6 +108,7 @@ def test_a_script_is_tuned_here_and_on_a_fleet_that_loses_a_worker(with_pytorch,
     assert reader.path("best.pt").stat().st_size > 1000
 
 
+@pytest.mark.slow
 def test_a_hydra_project_gets_its_overrides(with_pytorch):
     reader = with_pytorch
     reader.open("docs/guides/hydra.md", {"0.01, 0.1]": "0.1]"})
@@ -124,6 +126,7 @@ t.LlamaForCausalLM(t.LlamaConfig(**shape)).save_pretrained(sys.argv[1])
 """
 
 
+@pytest.mark.slow
 def test_a_script_with_peft_leaves_the_adapters_of_its_best_value(with_pytorch, tmp_path):
     reader, tiny = with_pytorch, tmp_path / "tiny"
     reader.run(f"python3 -c {shlex.quote(TINY_MODEL)} {tiny}")
@@ -174,6 +177,7 @@ def test_a_model_is_trained_longer_forked_moved_and_started_on_new_rows(reader):
     assert "mlp" in document(reader, "trial show last")["provenance"]["source"]["started from"]
 
 
+@pytest.mark.slow
 def test_results_are_read_and_sent_to_other_trackers(reader):
     shutil.copy(ROOT / "configs/data/digits.csv", reader.path())
     reader.open("docs/guides/results.md")
@@ -193,6 +197,7 @@ def test_the_readme_tunes_a_function(reader):
     assert abs(float(re.search(r"'x': ([\d.]+)", reader.follow())[1]) - 2) < 0.2
 
 
+@pytest.mark.slow
 def test_a_pytorch_script_is_paused_and_continued(with_pytorch, tmp_path):
     reader, hold = with_pytorch, tmp_path / "hold"
     shutil.copytree(ROOT / "examples/pytorch", reader.path(), dirs_exist_ok=True)
@@ -215,6 +220,7 @@ def test_a_pytorch_script_is_paused_and_continued(with_pytorch, tmp_path):
     assert ([attempt["from_step"] for attempt in trial["attempt_history"]], trial["epochs"]) == ([0, 3], 27)
 
 
+@pytest.mark.slow
 def test_two_processes_train_on_streamed_photographs(with_pytorch):
     reader = with_pytorch
     shutil.copytree(ROOT / "examples/large-dataset", reader.path(), dirs_exist_ok=True)

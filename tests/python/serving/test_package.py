@@ -37,6 +37,7 @@ def blob(image, about):
     return (image / "blobs" / about["digest"].replace(":", "/")).read_bytes()
 
 
+@pytest.mark.slow
 def test_the_same_model_gives_the_same_image(folder):
     first, second = [(folder / image / "index.json").read_bytes() for image in ["image", "again"]]
     assert first == second

@@ -117,6 +117,7 @@ def scrape(fleet):
     return urllib.request.urlopen(request).read().decode()
 
 
+@pytest.mark.slow
 def test_the_main_example_arrives_whole(folder, mlflow):
     with folder.fleet("--mlflow", mlflow.url) as fleet:
         document = fleet.json("run", ROOT / "configs/digits.yaml")

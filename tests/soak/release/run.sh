@@ -15,7 +15,7 @@ mkdir -p "$BONFIRE_SOAK_RECORD"
 trap 'exit 130' INT # otherwise Ctrl-C would only end the current soak
 
 failed=()
-for name in ${BONFIRE_SOAKS:-features upgrade seeds tables outages burn kills cuda burn-cuda}; do
+for name in ${BONFIRE_SOAKS:-slow features upgrade seeds tables outages burn kills cuda burn-cuda}; do
   echo "== $name"
   once "$name" scripts/soak.sh "$name" || failed+=("$name")
 done
