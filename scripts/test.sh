@@ -4,7 +4,7 @@
 # and with the skipped tests.
 #
 #   scripts/test.sh                       the Rust tests, and the Python tests in tests/python/core.txt; needs no root
-#   scripts/test.sh --all                 all tests but the soaks, such as `slow`; installs PyTorch (3 GB), a browser and databases
+#   scripts/test.sh --all                 all tests but the soaks; installs PyTorch (3 GB), a browser and databases
 #   scripts/test.sh -p CRATE [ARGUMENTS]  builds and runs only the tests of this crate; --lib, --test NAME or a filter chooses some of them
 #   scripts/test.sh ARGUMENTS             builds everything, and runs the Rust tests that nextest chooses with these arguments
 # shellcheck disable=SC2329 # functions are called by `part` and `trap`
