@@ -120,6 +120,18 @@ def test_a_repeat_is_its_callers_and_hidden_files_stay_hidden(project: Project) 
             call(bob, f"/v1/trials/{private}/{part}", b"", method)
 
 
+def test_only_its_owner_repeats_a_trial_with_a_personal_key(project: Project) -> None:
+    carl, dora = (project.user(name, "user") for name in ["carl", "dora"])
+    carl.environment = {**os.environ, "SHOP_TOKEN": "k7Qw2walnut9Zx", "MODE": "fast"}
+    project.write("train.py", LOGS)
+    plain, personal = (carl.sweep(env=[name])[0]["trial"] for name in ["MODE", "SHOP_TOKEN"])
+
+    assert dora.json("trial", "repeat", plain)["owner"] == "dora"
+    assert "a colleague's key" in dora.refusal("trial", "repeat", personal)
+    assert "a colleague's key" in dora.json("trial", "show", personal)["provenance"]["no_repeat"]
+    assert repeat(carl, personal)["state"] == "completed"
+
+
 def test_a_trial_without_stored_files_is_not_repeated(project: Project) -> None:
     project.write("train.py", LOGS)
     project.environment = {**os.environ, "OF_MY_SHELL": "walnut"}

@@ -149,11 +149,13 @@ async fn provenance(
         .await
         .unwrap_or_default();
 
+    let reader = user();
     let document = spawn_blocking(move || {
         let mut document = view::provenance(
             &selected.sweep,
             &selected.trial,
             selected.origin.as_ref(),
+            reader.as_deref(),
             selected.is_program_hidden,
         );
         let points = Points::open(series.into_iter().map(|series| (series, None)));
@@ -226,7 +228,8 @@ async fn repeat(
     let selected = SelectedTrial::from_path(&context, path, false).await?;
     let sweep = &selected.sweep;
     let trial = &selected.trial;
-    if let Some(why) = repeat::obstacle(sweep, trial, selected.is_program_hidden) {
+    let user = user();
+    if let Some(why) = repeat::obstacle(sweep, trial, user.as_deref(), selected.is_program_hidden) {
         return Err(selected.refuse(why));
     }
 
@@ -236,7 +239,7 @@ async fn repeat(
         return Err(selected.refuse(format!("{}: {text}", selected.label())));
     };
 
-    if sweep.owner() != user().as_deref() {
+    if sweep.owner() != user.as_deref() {
         spec.resources.priority = spec.resources.priority.min(0);
         spec.resources.preempt = false;
     }

@@ -144,6 +144,7 @@ pub fn provenance(
     sweep: &Sweep,
     trial: &Trial,
     origin: Option<&Origin>,
+    reader: Option<&str>,
     is_hidden: bool,
 ) -> Provenance {
     let spec = sweep.trained_spec_of(trial);
@@ -241,7 +242,7 @@ pub fn provenance(
         variables,
         hidden: is_hidden,
         no_files: files.err().map(str::to_owned),
-        no_repeat: crate::cluster::repeat::obstacle(sweep, trial, is_hidden),
+        no_repeat: crate::cluster::repeat::obstacle(sweep, trial, reader, is_hidden),
     }
 }
 

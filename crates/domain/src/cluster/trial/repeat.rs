@@ -3,6 +3,7 @@
 use bonfire_search::{Assignment, Range, SamplerKind, SchedulerKind, Space, Suggestion};
 
 use crate::cluster::{Sweep, Trial, TrialState};
+use crate::model::secrets::submitted_secrets;
 use crate::spec::{Notify, Spec, SweepKind};
 
 /// The tag of the new sweep that names the original trial.
@@ -13,10 +14,18 @@ const NAME_MAX: usize = 64;
 
 /// Why a trial cannot be repeated, and what to do instead.
 ///
-/// - `is_hidden`: whether the caller may not read the program; see [`crate::view::hides_program`].
-pub fn obstacle(sweep: &Sweep, trial: &Trial, is_hidden: bool) -> Option<String> {
+/// - `user`: who would own the repeat.
+/// - `is_hidden`: whether that user may not read the program; see [`crate::view::hides_program`].
+pub fn obstacle(
+    sweep: &Sweep,
+    trial: &Trial,
+    user: Option<&str>,
+    is_hidden: bool,
+) -> Option<String> {
     let spec = &sweep.spec;
     let program = sweep.spec.program.as_deref();
+    let has_secrets = program.is_some_and(|program| !submitted_secrets(program).is_empty());
+
     let problem = if let Some(here) = program.and_then(|program| program.here.as_ref()) {
         &format!(
             "ran in place, so its files are not stored: run its command again in {}",
@@ -26,6 +35,8 @@ pub fn obstacle(sweep: &Sweep, trial: &Trial, is_hidden: bool) -> Option<String>
         "was interactive, and its input is not stored: start a new job"
     } else if is_hidden {
         "needs the files and the env of a colleague, which the role submitter may not read: ask its owner to repeat it"
+    } else if has_secrets && sweep.owner() != user {
+        "has a colleague's key in its env: fetch its files with bonfire trial files, and run them with your own key"
     } else if spec.is_external() {
         "ran outside the fleet: give its parameters to your own program"
     } else if spec.kind().is_of_deployment() {
