@@ -1,6 +1,7 @@
 """The Hugging Face Hub and its cache. huggingface_hub is the judge, and the hub is a mock."""
 
 import hashlib
+import json
 import os
 import subprocess
 import threading
@@ -156,3 +157,14 @@ def test_refusals_say_what_is_wrong(hub):
         hub.instead = lambda answer=(status, headers, b""): answer
         said = hub.ours().stderr
         assert expected in said and "set HF_TOKEN" not in said
+
+
+def test_a_network_that_is_too_large_is_refused_before_its_download(hub):
+    hub.files["shard.safetensors"] = hub.files.pop(WEIGHTS)
+    index = {"metadata": {"total_size": 14_483_464_192}, "weight_map": {"a": "shard.safetensors"}}
+    hub.files["model.safetensors.index.json"] = json.dumps(index).encode()
+
+    done = hub.ours()
+
+    assert done.returncode != 0 and "larger than 8.0 GiB" in done.stderr and "own script" in done.stderr, done.stderr
+    assert not [request for request in hub.server.requests if "shard" in request.path]

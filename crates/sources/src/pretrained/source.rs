@@ -29,6 +29,14 @@ pub enum Source {
 #[derive(Deserialize)]
 struct Index {
     weight_map: BTreeMap<String, String>,
+    #[serde(default)]
+    metadata: Metadata,
+}
+
+#[derive(Default, Deserialize)]
+struct Metadata {
+    /// The bytes of all tensors. Some indexes write it as a float.
+    total_size: Option<f64>,
 }
 
 /// A file for the fleet.
@@ -120,11 +128,14 @@ impl Source {
     }
 
     async fn merged_shards(&self, index: &Path) -> Result<Vec<u8>, Error> {
-        let Index { weight_map } = read_json(INDEX, index)?;
-        let names: BTreeSet<&str> = weight_map.values().map(String::as_str).collect();
+        let index: Index = read_json(INDEX, index)?;
+        // The stated size saves the download of a network that is too large, but it may be missing.
+        check_size(index.metadata.total_size.unwrap_or_default() as u64)?;
+
+        let names: BTreeSet<&str> = index.weight_map.values().map(String::as_str).collect();
         let mut paths = Vec::new();
         let mut shards = Vec::new();
-        let mut left = WEIGHTS_BYTES_MAX;
+        let mut size = 0;
         for name in names {
             check_name(name)?;
             let path = self.find(name).await?.ok_or_else(|| {
@@ -132,12 +143,8 @@ impl Source {
                     .hint("copy all shards of the network")
             })?;
             let shard = read(&path, WEIGHTS_BYTES_MAX)?;
-            left = left.checked_sub(shard.len() as u64).ok_or_else(|| {
-                Error::invalid(format!(
-                    "its shards are larger than {}",
-                    text::bytes(WEIGHTS_BYTES_MAX)
-                ))
-            })?;
+            size += shard.len() as u64;
+            check_size(size)?;
             shards.push(shard);
             paths.push(path);
         }
@@ -166,6 +173,16 @@ impl Source {
             Source::Hub(snapshot) => snapshot.path(name).is_file(),
         }
     }
+}
+
+fn check_size(bytes: u64) -> Result<(), Error> {
+    if bytes <= WEIGHTS_BYTES_MAX {
+        return Ok(());
+    }
+
+    let limit = text::bytes(WEIGHTS_BYTES_MAX);
+    let failure = Error::invalid(format!("its weights are larger than {limit}"));
+    Err(failure.hint("choose a smaller network, or train this one with your own script"))
 }
 
 /// A file that another one names must be inside the folder of the network.
