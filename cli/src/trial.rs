@@ -155,7 +155,7 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
     let (placement, others) = placement::split(&args.overrides);
     if let Some((path, _)) = others.first() {
         let text = format!(
-            "{path}: only the workers, the device, the virtual shards and checkpoint.keep can change here"
+            "{path}: only the workers, the device, the memory, the virtual shards and checkpoint.keep can change here"
         );
         return Err(Error::invalid(text)
             .hint("bonfire trial fork --epochs N --set PATH=VALUE changes parameters"));

@@ -55,7 +55,7 @@ pub enum SweepCommand {
     /// Pause a sweep: tell its running trials to save and end, and start no new ones
     #[command(after_help = "Example:\n  bonfire sweep pause digits-k2f")]
     Pause(NamedSweep),
-    /// Resume a paused sweep, or a sweep that ended because too many trials failed
+    /// Resume a sweep that was paused, was edited to go on, or ended because too many trials failed
     #[command(after_help = "Example:\n  bonfire sweep resume digits-k2f")]
     Resume(ResumeSweep),
     /// Run the failed trials again, with the current command and files; completed trials stay
@@ -63,7 +63,7 @@ pub enum SweepCommand {
         after_help = "Examples:\n  bonfire sweep retry last\n  bonfire sweep retry finetune-k2f configs/tune.yaml"
     )]
     Retry(RetrySweep),
-    /// Cancel a sweep; it cannot be resumed
+    /// Cancel a sweep; only `run --resume` can then continue it
     #[command(
         after_help = "Examples:\n  bonfire sweep cancel digits-k2f --save\n  bonfire sweep cancel --user ann\n  bonfire sweep cancel --pipeline pipeline.yaml"
     )]

@@ -217,8 +217,8 @@ pub struct ResumeTrial {
     /// Total number of epochs to reach; needed for a completed trial
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub epochs: Option<u32>,
-    /// Change resources.workers, resources.gpu, train.device, train.virtual_shards or
-    /// checkpoint.keep for the whole sweep; may be repeated
+    /// Change resources.workers, resources.gpu, resources.memory, train.device,
+    /// train.virtual_shards or checkpoint.keep for the whole sweep; may be repeated
     #[arg(long = "set", value_name = "PATH=VALUE", value_parser = parse_override)]
     pub overrides: Vec<(String, String)>,
     #[command(flatten)]
