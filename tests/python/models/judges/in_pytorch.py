@@ -10,8 +10,6 @@ from safetensors.torch import load_file
 from torch import nn
 from torch.nn import functional
 
-PAD = 256
-
 
 def loaded(layer, weights, name):
     """The layer with the weights under this name, which are removed from `weights`."""
@@ -28,51 +26,13 @@ def layer_norm(weights, name, x):
     return loaded(nn.LayerNorm(x.shape[-1]), weights, name)(x)
 
 
-def normalise_and_activate(model, weights, block, x):
-    is_image, channels = x.dim() == 4, x.shape[1]
-    if model["norm"] == "batch":
-        x = loaded((nn.BatchNorm2d if is_image else nn.BatchNorm1d)(channels), weights, f"{block}.norm.batch_norm")(x)
-    elif model["norm"] == "layer" and is_image:
-        x = loaded(nn.GroupNorm(1, channels), weights, f"{block}.norm.group_norm")(x)
-    elif model["norm"] == "layer":
-        x = layer_norm(weights, f"{block}.norm.layer_norm", x)
-    return getattr(functional, model["activation"])(x)
-
-
-def mlp(spec, weights, inputs):
-    x = torch.tensor(inputs)
-    for number in range(len(spec["model"].get("hidden", []))):
-        x = linear(weights, f"layers.{number}.dense", x)
-        x = normalise_and_activate(spec["model"], weights, f"layers.{number}", x)
-    return linear(weights, "output", x)
-
-
-def cnn(spec, weights, inputs):
-    model, x = spec["model"], torch.tensor(inputs)
-    for number, channels in enumerate(model["channels"]):
-        x = loaded(nn.Conv2d(x.shape[1], channels, model["kernel"], padding="same"), weights, f"blocks.{number}.conv")(
-            x
-        )
-        x = functional.max_pool2d(normalise_and_activate(model, weights, f"blocks.{number}", x), 2)
-    x = getattr(functional, model["activation"])(linear(weights, "dense", x.flatten(1)))
-    return linear(weights, "output", x)
-
-
-def transformer(spec, weights, inputs):
-    model, tokens, is_causal = spec["model"], torch.tensor(inputs), spec["task"] == "language_model"
-    x = loaded(nn.Embedding(PAD + 1, model["width"]), weights, "tokens")(tokens) + weights.pop("positions.weight")
-    is_text = tokens != PAD
-    for layer in (f"encoder.layers.{number}" for number in range(model["layers"])):
-        normalised = layer_norm(weights, f"{layer}.norm_2", x)
-        parts = [linear(weights, f"{layer}.mha.{part}", normalised) for part in ["query", "key", "value"]]
-        heads = [part.unflatten(2, (model["heads"], -1)).transpose(1, 2) for part in parts]
-        mask = None if is_causal else is_text[:, None, None]
-        attended = functional.scaled_dot_product_attention(*heads, attn_mask=mask, is_causal=is_causal)
-        x = x + linear(weights, f"{layer}.mha.output", attended.transpose(1, 2).flatten(2))
-        inner = linear(weights, f"{layer}.pwff.linear_inner", layer_norm(weights, f"{layer}.norm_1", x))
-        x = x + linear(weights, f"{layer}.pwff.linear_outer", functional.gelu(inner))
-    x = layer_norm(weights, "norm", x)
-    return linear(weights, "output", x if is_causal else mean_over_text(x, is_text))
+def built_in(file, inputs):
+    """Runs the code of the manual, with this file."""
+    page = (Path(__file__).parents[4] / "docs/reference/export.md").read_text()
+    code = page.partition("\n## PyTorch\n")[2].partition("```python\n")[2].partition("```")[0]
+    names = {}
+    exec(code.replace('"model.safetensors"', repr(str(file))), names)
+    return names["network"](torch.tensor(inputs))
 
 
 def mean_over_text(x, is_text):
@@ -120,11 +80,13 @@ def pretrained(spec, weights, inputs, folder):
 
 def outputs(file, inputs):
     spec, weights = json.loads(file.with_suffix(".json").read_text())["spec"], load_file(file)
-    if spec["model"]["kind"] == "pretrained":
-        found = pretrained(spec, weights, inputs, file.with_name(spec["model"]["name"].split("@")[0]))
-    else:
-        networks = {"linear": mlp, "mlp": mlp, "cnn": cnn, "transformer": transformer, "custom": residual}
-        found = networks[spec["model"]["kind"]](spec, weights, inputs)
+    match spec["model"]["kind"]:
+        case "pretrained":
+            found = pretrained(spec, weights, inputs, file.with_name(spec["model"]["name"].split("@")[0]))
+        case "custom":
+            found = residual(spec, weights, inputs)
+        case _:
+            return built_in(file, inputs).tolist()
     assert not weights, f"unused weights: {list(weights)}"
     return found.tolist()
 
