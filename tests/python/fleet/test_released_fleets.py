@@ -118,3 +118,11 @@ def test_each_of_three_coordinators_has_everything(tmp_path, member):
 
 def test_a_backup_is_restored_whole_and_its_sweeps_go_on(tmp_path):
     check(tmp_path, GROUP, "group", "backup", NEW_MEMBER, NEW_EXPERIMENTS)
+
+
+def test_a_kept_step_has_the_metrics_of_its_trials(tmp_path):
+    subprocess.run(["tar", "-xf", ROOT / "tests/released" / GROUP, "group"], cwd=tmp_path, check=True)
+    with opened(tmp_path / "group", "backup", BONFIRE) as fleet:
+        kept = fleet.get("/v1/sweeps/tune-kay/metrics")
+        assert kept == fleet.get("/v1/sweeps/tune-fhv/metrics")
+    assert [trial["metrics"] for trial in kept] == [{"loss": 6}, {"loss": 36}]
