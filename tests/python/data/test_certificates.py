@@ -20,6 +20,8 @@ from support.network import User
 from support.seaweed import WITHOUT_CREDENTIALS
 from support.stores import Proxy, StoreFleet, moto
 
+pytestmark = pytest.mark.slow
+
 NAMED = "subjectAltName=DNS:localhost"
 PAST = "-startdate 20200101000000Z -enddate 20200102000000Z"
 FUTURE = "-startdate 20900101000000Z -enddate 20900102000000Z"

@@ -12,6 +12,8 @@ from postgres import PASSWORD, database
 from support.fleet import fleet
 from support.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 PAGE = ROOT / "docs" / "reference" / "features.md"
 FILE = re.compile(r"in `([a-z]+\.yaml)`.*?```yaml\n(.*?)```", re.S)
 

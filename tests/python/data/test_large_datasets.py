@@ -14,6 +14,8 @@ from support.seaweed import WITHOUT_CREDENTIALS
 from support.stores import SLOW_DOWN, StoreFleet, moto
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 DISK_BYTES = 1 << 20
 ROWS = 14_000
 IN_PIECES = "read in pieces"
@@ -158,7 +160,6 @@ def test_damaged_rows_are_prepared_again(fleet):
     assert train.read_bytes() == intact
 
 
-@pytest.mark.slow
 def test_pieces_come_directly_from_a_store_that_throttles(fleet, tmp_path):
     ranges = []
 

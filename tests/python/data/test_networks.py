@@ -18,6 +18,8 @@ from support.fleet import fleet
 from support.network import BEHIND_PROXY, Proxy, User, certificates, running, web_server
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 ROWS = b"id,size\n1,7\n2,8\n3,9\n"
 OBJECT = (200, {"ETag": '"1"', "Last-Modified": "Tue, 14 Nov 2023 22:13:20 GMT"}, ROWS)
 

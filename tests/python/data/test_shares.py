@@ -7,6 +7,8 @@ import pytest
 
 from support.byte_counts import counted_fleet, write_images
 
+pytestmark = pytest.mark.slow
+
 SIDE = 32
 
 
@@ -33,7 +35,6 @@ def fleet(tmp_path_factory):
         yield fleet
 
 
-@pytest.mark.slow
 def test_four_workers_download_a_quarter_each_and_keep_it_if_they_have_room(fleet):
     workers = [fleet.counted_worker(f"large-{number}") for number in range(3)]
     workers.append(fleet.counted_worker("small", cache=fleet.size // 10))

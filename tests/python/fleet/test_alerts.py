@@ -299,6 +299,7 @@ def test_the_full_disk_of_a_worker_is_told(lab, hook):
     filler.unlink()
 
 
+@pytest.mark.slow
 def test_a_coordinator_that_cannot_write_its_log_tells_of_its_disk(tmp_path, hook):
     """The leader does not know of the full disk of a follower."""
     needs.mounts()

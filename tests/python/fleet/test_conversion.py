@@ -12,6 +12,8 @@ from support.paths import BONFIRE, ROOT
 from support.released import StoredFleet, opened
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 def trials_in(folder):
     with opened(folder, "data", BONFIRE) as fleet:

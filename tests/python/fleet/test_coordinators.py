@@ -102,6 +102,7 @@ def test_training_goes_on_while_leaders_are_killed(three, tmp_path, monkeypatch)
         assert len(points) > EPOCHS
 
 
+@pytest.mark.slow
 def test_one_becomes_three_and_lost_ones_are_replaced(tmp_path):
     spec = tmp_path / "cnn.yaml"
     spec.write_text(SPEC.replace(f"epochs: {EPOCHS}", "epochs: 2"))
@@ -280,6 +281,7 @@ def test_coordinators_are_removed(three):
     assert refused.returncode == 2 and "only coordinator" in refused.stderr
 
 
+@pytest.mark.slow
 def test_another_one_leads_while_a_disk_is_full(tmp_path):
     needs.mounts()
     spec = tmp_path / "cnn.yaml"

@@ -5,6 +5,8 @@ import pytest
 from support.lab import open_lab
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 BOTH_GPUS = {"cuda:0": "draining", "cuda:1": "draining"}
 
 

@@ -8,10 +8,14 @@ import threading
 from contextlib import closing
 from http.client import HTTPConnection
 
+import pytest
+
 from support.coordinators import Coordinators, coordinators
 from support.seaweed import BUCKET, with_credentials
 from support.stores import Proxy, moto
 from support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 PROGRAM = """
 import itertools, time, bonfire

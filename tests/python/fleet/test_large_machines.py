@@ -10,6 +10,8 @@ from support import needs
 from support.lab import open_lab
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 # Four processes share 200 MB, and one of them appears on the second GPU.
 FORKS = """
 import os, sys, time

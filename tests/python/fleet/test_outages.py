@@ -10,6 +10,8 @@ from support.fleet import Fleet
 from support.two_copies import FIRST_LOSSES, two_copies
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 def start_worker(fleet: Fleet, name: str, address: str = "") -> None:
     place = ["--coordinator", address or fleet.address, "--token", fleet.token, "--data", fleet.folder / name]

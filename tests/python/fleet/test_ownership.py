@@ -192,6 +192,7 @@ def test_files_of_deleted_models_and_deployments_are_freed_and_no_others(fleet):
     wait_until(lambda: not fleet.objects(archive) and not fleet.objects("files/"), 180)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_database_ahead", [False, True])
 def test_a_fleet_restored_from_busy_coordinators_stores_what_it_confirms(tmp_path, is_database_ahead):
     def call(group, path, body=None):

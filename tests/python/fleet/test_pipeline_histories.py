@@ -21,6 +21,8 @@ import pytest
 from support.team import team
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 FIRST_SEED = int(os.environ.get("BONFIRE_PIPELINE_SEED", "0"))
 HISTORIES = int(os.environ.get("BONFIRE_PIPELINE_HISTORIES", "3"))
 ROUNDS = 5

@@ -81,6 +81,7 @@ def test_the_example_gives_the_weights_and_the_figures_of_its_steps_by_hand(flee
     assert "has the same results" in fleet.by("ann", "trial", "repeat", best)
 
 
+@pytest.mark.slow
 def test_inputs_have_the_bytes_of_jobs_arrays_and_winners_and_outlast_their_sweeps(fleet, tmp_path):
     made = tmp_path / "made"
     (made / "many files").mkdir(parents=True)
@@ -205,6 +206,7 @@ def test_a_job_cannot_submit_into_nowhere(fleet):
     fleet.by("bob", *submit, "--data=own", "--", "true")
 
 
+@pytest.mark.slow
 def test_the_client_the_leader_and_a_worker_die_in_different_steps(tmp_path):
     def gate(name):
         return f"echo {name} >> {tmp_path}/starts; until [ -e {tmp_path}/{name} ]; do sleep 0.1; done"

@@ -2,11 +2,14 @@
 
 import json
 
+import pytest
+
 from support.coordinators import coordinators
 from support.paths import BONFIRE
 from support.waiting import wait_until
 
 
+@pytest.mark.slow
 def test_a_new_leader_finds_the_jobs_of_the_last_one(tmp_path):
     # The workers only start when the file `go` exists, so the first leader never sees them.
     start = f"cd {tmp_path}; echo $BONFIRE_JOB >> started; (until [ -e go ]; do sleep 0.1; done; $BONFIRE_WORKER) &"

@@ -106,10 +106,12 @@ def test_a_directory_opens_whole_and_its_sweeps_go_on(tmp_path, release):
     check(tmp_path, SINGLE, release, "data")
 
 
+@pytest.mark.slow
 def test_three_coordinators_open_whole_and_their_sweeps_go_on(tmp_path):
     check(tmp_path, GROUP, "group", "group")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("member", MEMBERS)
 def test_each_of_three_coordinators_has_everything(tmp_path, member):
     """The first has it all in its log, the second half of it in a snapshot, and the third nearly all."""

@@ -19,6 +19,8 @@ from support.paths import BONFIRE
 from support.stores import StoreFleet, moto
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 TERABYTES = int(os.environ.get("BONFIRE_SCALE_TB", "20"))
 IS_SOAK = "BONFIRE_SCALE_TB" in os.environ
 CHECKPOINT_MIB = int(os.environ.get("BONFIRE_SCALE_MIB", "170"))

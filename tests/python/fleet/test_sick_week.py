@@ -7,6 +7,8 @@ import os
 import random
 import time
 
+import pytest
+
 from support.lab import open_lab
 from support.waiting import wait_until
 
@@ -49,6 +51,7 @@ def play_day(lab, day, bad, with_lost_gpu, drained, choose):
     return sum(map(len, starts))
 
 
+@pytest.mark.slow
 def test_every_job_that_is_right_completes(tmp_path):
     choose = random.Random(SEED)
     with open_lab(tmp_path) as lab:

@@ -258,6 +258,7 @@ def test_a_fleet_moves_by_backup_and_restore(fleet):
     assert fleet.request("GET", f"{FILES}/0/notes.txt").content == b"notes"
 
 
+@pytest.mark.slow
 def test_a_deletion_of_the_previous_leader_does_not_hit_a_new_upload(fleet, monkeypatch):
     for name, value in fleet.credentials.items():
         monkeypatch.setenv(name, value)

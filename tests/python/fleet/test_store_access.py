@@ -16,6 +16,8 @@ from support.network import certificates, web_server
 from support.seaweed import BUCKET, WITHOUT_CREDENTIALS
 from support.stores import AZURE_KEY, StoreFleet, azurite, moto
 
+pytestmark = pytest.mark.slow
+
 DENIED = b"<Error><Code>AccessDenied</Code></Error>"
 PASSES = "pass through the coordinator"
 PROGRAM = (

@@ -33,6 +33,7 @@ def told(bonfire, capsys):
     return tune
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_process", [False, True])
 def test_what_any_trial_has_read_is_compared(bonfire, told, tmp_path, in_process):
     (tmp_path / "parts").mkdir()

@@ -22,6 +22,8 @@ from support.paths import ROOT
 from support.python_module import GRID, command, script, values
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 SVG = "{http://www.w3.org/2000/svg}"
 bonfire = python_module.bonfire
 

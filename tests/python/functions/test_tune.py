@@ -41,6 +41,7 @@ def test_choices_metrics_and_files_come_back(bonfire):
     assert sorted(os.listdir()) == ["bonfire-data", "offset.txt"]
 
 
+@pytest.mark.slow
 def test_only_the_same_function_continues(bonfire):
     text = """
 import bonfire, dataclasses, helper, numpy, pandas
@@ -96,6 +97,7 @@ def test_a_later_import_sees_what_the_function_has_done(bonfire):
     assert values(bonfire.load()) == [1, 2, 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "module",
     [

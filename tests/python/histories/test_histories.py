@@ -17,6 +17,8 @@ from support.paths import BONFIRE, RELEASED
 from support.seaweed import seaweed
 from support.stores import moto
 
+pytestmark = pytest.mark.slow
+
 MINUTES = float(os.environ.get("BONFIRE_HISTORY_MINUTES", "0"))
 FIRST_SEED = int(os.environ.get("BONFIRE_HISTORY_SEED", "0"))
 

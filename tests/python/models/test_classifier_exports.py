@@ -11,6 +11,8 @@ from model_folder import Folder
 from support.needs import torch_python
 from support.tiny_networks import CLASSES, OF_IMAGES, OF_TEXTS, OF_TIMM, SIDE, picture
 
+pytestmark = pytest.mark.slow
+
 TUNED = ["--set=optimizer.lr=0.02", "--set=train.epochs=1"]
 
 

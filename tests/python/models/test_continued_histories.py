@@ -17,6 +17,8 @@ from support import needs
 from support.tiny_networks import read_weights
 from support.variants import in_soak
 
+pytestmark = pytest.mark.slow
+
 ACTIONS = ["longer", "killed", "fork", "unchanged_fork", "deletion", "travel"]
 RATE = 0.02
 

@@ -57,6 +57,7 @@ def test_the_printed_rates_are_the_logged_ones_and_an_export_has_the_spec_of_its
     assert "from step 48" in here.run("trial", "diff", "last/0", "last/1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("schedule", [{}, {"kind": "constant", "warmup": 0}])
 def test_a_search_gets_more_epochs_only_if_its_schedule_stays(here, schedule):
     here.write(search=grid(0.02), schedule=schedule)

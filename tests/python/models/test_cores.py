@@ -14,6 +14,8 @@ from support.hold import Hold
 from support.members import executors, write_spec
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 ENDLESS = ["--set=train.epochs=100000", "--set=checkpoint.every=never", "--set=train.evaluate=never"]
 PARTS = ["data", "computing", "exchange", "evaluation", "checkpoint"]
 

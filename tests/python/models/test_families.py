@@ -59,6 +59,7 @@ def test_a_tuned_network_loads_in_transformers_and_agrees_with_it(here, pytorch,
     assert np.log(here.probabilities("last", here.write_new(family))) == pytest.approx(expected, abs=1e-4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("family", "file", "change"),
     [
@@ -78,6 +79,7 @@ def test_other_preprocessing_has_other_features_and_leaves_stored_models_alone(h
     assert (here.probabilities("first", new) == predicted).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", ["distilbert", "resnet", "vit"])
 def test_features_in_bf16_are_stored_apart_and_give_a_similar_model(here, family):
     run, new = ["run", here.spec(family), *HEAD, "--set=train.epochs=2"], here.write_new(family)
@@ -100,6 +102,7 @@ def test_a_plain_bert_is_stored_as_earlier_versions_read_it(here):
     assert set(here.json("trial", "show", "last")["spec"]["model"]["network"]) == {"weights", "tokenizer", "bert"}
 
 
+@pytest.mark.slow
 def test_a_note_counts_the_texts_that_are_cut(here):
     # With its prompt and marks, a text has 7, 9, ... or 19 tokens.
     lengths = [5 + 2 * (1 + number % 7) for number in range(120)]

@@ -84,6 +84,7 @@ def test_the_cache_is_shared_and_equal_weights_are_downloaded_once(hub):
     assert "content" not in hub.downloads(hub.ours)
 
 
+@pytest.mark.slow
 def test_the_cache_is_used_whenever_huggingface_hub_uses_it(hub):
     hub.requests(hub.theirs)
     hub.variables["HF_HUB_ETAG_TIMEOUT"] = "1"
@@ -127,6 +128,7 @@ def test_a_complete_cache_is_not_written_to(hub):
     assert {folder.stat().st_mtime for folder in folders} == {0}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "variables",
     [

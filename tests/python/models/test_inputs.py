@@ -90,6 +90,7 @@ REFUSED = {
 EXTENSIONS = ["csv", "json", "jsonl", "parquet", "xls", "txt"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", READABLE)
 def test_a_table_is_read_whatever_its_extension(tmp_path, kind):
     for extension in EXTENSIONS:
@@ -189,6 +190,7 @@ def test_several_labels_in_a_cell_get_a_note(here):
         note(here.run(*command), '"a|b" look like several labels')
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", ["{ kind: trees }", "{ kind: linear }"])
 def test_copies_of_rows_of_a_table_are_counted(here, model):
     tables = {"t": table(0, 300), "new": table(1), "twice": pd.concat([table(0, 300)] * 2)}
@@ -201,6 +203,7 @@ def test_copies_of_rows_of_a_table_are_counted(here, model):
     assert "trained on" not in here.run("evaluate", "best", "new.csv")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", ["resnet", "bert"])
 @pytest.mark.parametrize("model", ["head", "all", "own"])
 def test_copies_of_images_and_texts_are_counted(here, family, model):

@@ -208,6 +208,7 @@ def test_a_registered_model_serves_the_answers_of_predict(here):
             assert status == 400 and "row 2" in text and problem in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("precision", "bits"), [("bf16", 8), ("f16", 11)])
 @pytest.mark.parametrize("part", ["lora", "all"])
 def test_half_precision_changes_the_loss_only_by_its_rounding(here, precision, bits, part):
@@ -250,6 +251,7 @@ def test_only_the_wanted_answers_are_learnt_as_the_template_writes_them(here):
     assert '"arguments": {"city": "Köln"}' in here.run("validate", "s.yaml", "--set=data.dataset=calls.parquet")
 
 
+@pytest.mark.slow
 def test_resume_notices_another_base_in_the_folder(here):
     def sweeps():
         here.run("run", "p.yaml", "--resume")
@@ -303,6 +305,7 @@ def test_a_bad_row_is_named_with_its_line_before_any_training(here, row, problem
     assert "tuned-" not in here.attempt("sweep", "list").stdout
 
 
+@pytest.mark.slow
 def test_what_is_not_implemented_is_refused_by_name(here):
     config = (here.path / "base/config.json").read_text()
     for key, value in [("model_type", "gemma"), ("rope_scaling", {"rope_type": "yarn"}), ("hidden_act", "gelu")]:

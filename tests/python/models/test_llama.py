@@ -57,6 +57,7 @@ def test_steps_losses_and_texts_are_those_of_transformers_with_muon(tmp_path):
         assert (loss, answer) == (pytest.approx(expected["loss"], rel=1e-5), expected["answer"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_tokenizer", [False, True])
 def test_a_kill_and_a_second_worker_change_no_bit(tmp_path, has_tokenizer):
     here = fill(tmp_path, has_tokenizer)

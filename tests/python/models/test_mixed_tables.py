@@ -95,6 +95,7 @@ def test_a_linear_model_is_that_of_scikit_learn(here):
     assert title["scale"] == pytest.approx(features.var(axis=0).sum() ** -0.5, rel=1e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", in_soak(MODELS, similar=["linear"]))
 def test_all_commands_take_the_original_columns(here, kind):
     said = here.run("run", here.write(kind, valid="./new.csv"))
@@ -168,6 +169,7 @@ def test_a_sweep_and_a_registered_model_keep_their_networks(here):
         assert "Network of photo" in card and "12 features of the first 24 tokens" in card
 
 
+@pytest.mark.slow
 def test_empty_cells_that_training_never_had_get_a_note(here):
     filled = here.rows[(here.rows["title"] != "") & (here.rows["photo"] != "")]
     filled.to_csv(here.path / "rows.csv", index=False)

@@ -12,6 +12,7 @@ from support.paths import BONFIRE, ROOT
 DIGITS = ROOT / "configs" / "data" / "digits.csv"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("precision", ["f32", "bf16", "f16"])
 def test_a_run_and_its_trial_say_if_16_bits_gain_nothing(tmp_path, precision):
     def bonfire(*arguments):

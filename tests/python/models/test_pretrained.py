@@ -36,6 +36,7 @@ def here(tmp_path):
     return Folder(tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", OF_TEXTS + OF_IMAGES)
 def test_a_head_reads_the_features_of_the_libraries(here, family):
     here.run("run", here.spec(family), *HEAD)
@@ -68,6 +69,7 @@ def test_the_body_learns_at_its_own_rate(here, family):
     assert unchanged == {name for name in published if ".running_" in name}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", in_soak(["resnet", "bert", "dinov2"], similar=["dinov2"]))
 def test_a_kill_and_a_second_worker_change_no_bit(here, family):
     augment = {} if family == "bert" else {"augment": {"flip": True, "crop": 0.6}}
@@ -199,6 +201,7 @@ def test_other_models_read_image_files_too(here):
     assert here.probabilities("last", here.write_new("resnet")).argmax(axis=1).tolist() == [0, 1, 2]
 
 
+@pytest.mark.slow
 def test_the_hub_is_asked_once_and_only_by_the_command(here):
     here.spec("bert")
     files = {file.name: file.read_bytes() for file in (here.path / "bert").iterdir()}

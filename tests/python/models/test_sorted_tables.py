@@ -8,6 +8,8 @@ import pytest
 
 from model_folder import Folder
 
+pytestmark = pytest.mark.slow
+
 
 def sorted_table(count, padding=0):
     """Its first rows have one class, one shop and no discount."""

@@ -16,6 +16,8 @@ from judges.kinds import Case
 from judges.times import of_lightgbm, sales
 from support.fleet import fleet
 
+pytestmark = pytest.mark.slow
+
 SEEDS = max(5, int(os.environ.get("BONFIRE_JUDGE_SEEDS", "0")))
 
 

@@ -103,6 +103,7 @@ def test_each_variant_is_tuned_and_its_winner_is_scored_with_each_seed_as_by_han
     assert list(trials["test.loss"][2:5]) == pytest.approx(values(base, "test.loss"))
 
 
+@pytest.mark.slow
 def test_running_again_trains_only_new_variants_changed_ones_and_further_seeds(here):
     variants = {"base": {}, "wide": {"model.hidden": [32]}}
     write_variants(here, variants, seeds=2)
@@ -124,6 +125,7 @@ def test_running_again_trains_only_new_variants_changed_ones_and_further_seeds(h
     assert [row["sweep"] for row in here.json("compare", "all")["rows"]] == [row["sweep"] for row in after]
 
 
+@pytest.mark.slow
 def test_an_experiment_means_the_variants_of_its_latest_run(here):
     here.write(data={"test": "./test.csv"})
     first = {"base": {}, "wide": {"model.hidden": [32]}, "gone": {"model.hidden": [2]}}
@@ -218,6 +220,7 @@ def test_scores_on_other_rows_have_no_difference_and_one_seed_has_no_interval(he
     assert here.json("compare", base["sweep"], "last")["metrics"] == ["valid.loss"]
 
 
+@pytest.mark.slow
 def test_test_rows_decide_nothing_and_the_parts_of_a_split_are_exported(here):
     here.write(search=SEARCH)
     without = here.json("run", "s.yaml")

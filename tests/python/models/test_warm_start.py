@@ -24,6 +24,7 @@ def logits(project, model, file, classes):
     return logs - logs[:, :1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", [{"kind": "mlp", "hidden": [8], "norm": "layer"}, {"kind": "linear"}])
 def test_new_data_begins_with_the_logits_of_the_source(here, model):
     old = rows(120, classes="bcd").assign(colour=["red", "blue", "grey", "pink"] * 30)
@@ -84,6 +85,7 @@ def test_images_and_texts_take_their_layout_from_the_source(here, kind):
         assert (shape, values) == (weights[name][0], pytest.approx(weights[name][1], abs=1e-20)), name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("family", "part"), [("bert", "head"), ("resnet", "all")])
 def test_a_pretrained_model_goes_on_without_its_folder(here, tmp_path, family, part):
     spec = json.loads((here.path / here.spec(family)).read_text())

@@ -104,6 +104,7 @@ def test_after_any_history_all_outputs_name_the_same_winner(here, seed):
     assert accuracy("best") > before - 0.1
 
 
+@pytest.mark.slow
 def test_repeats_have_the_stages_of_their_trial_and_their_own_seeds(here):
     parameters = {"train.seed": {"values": [1, 2]}}
     here.write(search={"objective": {"metric": "valid.loss"}, "sampler": {"kind": "grid"}, "parameters": parameters})
@@ -144,6 +145,7 @@ def test_copies_of_a_row_stay_together(here):
     assert len(here.json("sweep", "list")) == 1
 
 
+@pytest.mark.slow
 def test_a_warm_start_is_not_validated_on_the_rows_of_its_source(here):
     table = noise(620)
     table[20:].to_csv(here.path / "rows.csv", index=False)
@@ -181,6 +183,7 @@ def test_a_warm_start_keeps_the_positive_class(here):
     assert here.json("sweep", "show", "last")["positive"] == "b"
 
 
+@pytest.mark.slow
 def test_folds_by_group_have_each_class_and_their_errors_the_unit_of_the_label(here):
     rng = np.random.default_rng(0)
     patient = rng.integers(0, 50, 1500)

@@ -33,6 +33,7 @@ def run(script, **settings):
     return bonfire("run", "tune.yaml")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["prints first", "saves first", "new optimiser", "bonfire.save"])
 def test_the_last_model_of_each_fold_stays(way):
     script = f"""
@@ -132,6 +133,7 @@ def test_output_that_is_held_back_gets_its_cure():
     assert "pass each line on at once" in run(script, command=held, checkpoint={"files": "last.pt"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("last_done", [7, 9])
 def test_a_restart_finds_the_models_of_finished_folds(last_done):
     script = f"""
@@ -166,6 +168,7 @@ for fold in range(3):
     assert not list(Path("got").glob("*e2.pt"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("best_epoch", [2, 4])
 @pytest.mark.parametrize("metrics", [METRICS, {"loss": METRICS["loss"]}])
 def test_the_mean_of_folds_is_not_sold_as_the_value_of_one_model(best_epoch, metrics):

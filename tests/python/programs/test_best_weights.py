@@ -48,6 +48,7 @@ for epoch in EPOCHS:
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", SCRIPTS)
 def test_the_best_weights_are_among_the_candidates(tmp_path, case):
     write_optimizer(tmp_path)

@@ -15,6 +15,8 @@ from support.images import PYTHON, image, push, save
 from support.paths import BONFIRE
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 registry = images.registry
 
 
@@ -180,7 +182,6 @@ def test_a_worker_without_an_engine_only_gets_trials_without_an_image(tmp_path, 
         assert trial(up, boxed, "completed")["state"] == "completed"
 
 
-@pytest.mark.slow
 def test_containers_share_a_working_directory(up, tmp_path):
     save(tmp_path / "project" / "train.tar", *image("one", python=True))
     script = """

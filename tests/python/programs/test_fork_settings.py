@@ -4,6 +4,8 @@ import os
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from outcomes import grid, warnings_of
 from support import needs
 from support.own_checkpoints import commands_in, write_optimizer, write_spec
@@ -45,6 +47,7 @@ def test_all_workers_of_a_fork_get_its_parameters(tmp_path):
     assert "rank 0 uses 2.0 0.75" in log and "rank 1 uses 2.0 0.75" in log, log
 
 
+@pytest.mark.slow
 def test_the_schedules_of_pytorch_go_on_with_the_new_rate():
     variables = {"PYTHONPATH": str(ROOT / "crates/launch/python"), "BONFIRE_OBSERVE": "fork:0.02:0.3,rate"}
     loops = Path(__file__).with_name("fork_loops.py")

@@ -240,6 +240,7 @@ for epoch in range(first, 3): print("val_loss", random.random()); open("state", 
     assert "checkpoint" not in todo and "set a seed" in Path("tune.yaml").read_text()
 
 
+@pytest.mark.slow
 def test_pytorch_shows_the_weights_and_the_parameters_whatever_their_names():
     Path("torch").rename("unused")
     script = """
@@ -282,6 +283,7 @@ for epoch in range(cfg["epochs"]):
     assert spec["search"]["start"] == [{"lr0": 0.003, "momentum": 0.9, "batch": 8}]
 
 
+@pytest.mark.slow
 def test_the_remedies_of_a_rehearsal_lead_to_a_spec_that_passes():
     script = """
 import json, os, time
@@ -354,6 +356,7 @@ def test_resuming_stays_if_the_comparison_is_interrupted():
     assert re.search("OPEN: .* was not compared", text)
 
 
+@pytest.mark.slow
 def test_the_rehearsal_fails_a_script_that_trains_its_length_again_unless_it_never_resumes():
     spec, _ = init_script(RESTARTED.replace("EPOCHS", "range(done, done + 6)"))
     assert rehearse() == dict.fromkeys(["continues", "later_saves", "parameters"])

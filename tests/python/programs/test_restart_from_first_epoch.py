@@ -25,6 +25,7 @@ for epoch in range({first}, 4):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("has_optimizer", "hands_in"), [(True, False), (False, False), (False, True)])
 @pytest.mark.parametrize("begins_again", [True, False])
 def test_only_a_script_that_trains_its_first_epoch_again_is_marked(tmp_path, has_optimizer, hands_in, begins_again):

@@ -59,6 +59,7 @@ def exported_steps(folder, trial):
     return int((path / "last" if path.is_dir() else path).read_text().split()[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("epochs", "has_optimizer", "mark"),
     [

@@ -14,6 +14,7 @@ from support.paths import BONFIRE
 from support.waiting import wait_until
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("style", ["open", "append", "folder", "save-first"])
 def test_a_script_that_saves_slowly_survives_a_pause_and_a_kill(tmp_path, style):
     trial = check_pause_and_kill(tmp_path, Path(__file__).with_name("slow_saver.py"), style, ["out/last", "out/best"])

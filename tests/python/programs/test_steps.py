@@ -88,6 +88,7 @@ def test_each_checkpoint_has_the_value_of_its_weights(tmp_path):
             assert losses == [one["value"]] * (2 if habit in ("thread", "file by file") else 1), habit
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["spawn", "forkserver"])
 def test_a_process_that_is_not_forked_saves_the_weights_that_it_was_given(tmp_path, method):
     # Pickling the weights makes a step, so the training has always gone on when a new child first runs.
@@ -115,6 +116,7 @@ if __name__ == "__main__":
         assert pairs == [(1, 1.25), (3, 0.75), (5, 2.75)], habit
 
 
+@pytest.mark.slow
 def test_a_validation_in_the_background_belongs_to_the_weights_of_its_job(tmp_path):
     head = """
 def validate(weights): time.sleep(0.1); print("loss", abs(weights - 2.25))
@@ -143,6 +145,7 @@ def work(weights): save_late(weights); time.sleep(0.2); return weights
         assert (2, 0.25) in pairs and all(value == abs(weights - 2.25) for weights, value in pairs), (habit, pairs)
 
 
+@pytest.mark.slow
 def test_the_best_weights_survive_a_validation_that_reports_one_epoch_later(tmp_path):
     script = """
 from torch.nn.modules.module import Module

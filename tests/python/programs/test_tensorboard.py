@@ -16,6 +16,7 @@ with tensorboardX.SummaryWriter("earlier") as writer:
 """
 
 
+@pytest.mark.slow
 def test_the_metrics_are_those_that_tensorboard_reads(tmp_path):
     project, seeds = tmp_path / "project", list(range(int(os.environ.get("BONFIRE_EVENT_SEEDS", "4"))))
     project.mkdir()

@@ -3,7 +3,11 @@
 import json
 import random
 
+import pytest
+
 from support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 MIB = 1 << 20
 DESCRIBES = """

@@ -212,6 +212,7 @@ def late(seconds):
 HOLDS_ONE = '| (read -r last; while read -r line; do echo "$last"; last=$line; done; echo "$last")'
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("start", "pipe", "is_stopped", "warns"),
     [
@@ -241,6 +242,7 @@ done; sleep 0.3) {pipe}
         assert (tmp_path / "best.pt").read_text() == "2\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("noise", "flushes"), [(0, False), (3_000, False), (0, True)])
 def test_a_script_that_does_not_flush_its_values_gets_a_warning(tmp_path, noise, flushes):
     (tmp_path / "train.py").write_text(f"""import sys, time
@@ -280,6 +282,7 @@ for $loss (3, 1, 2, 4, 5) {
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_prompt", [True, False])
 def test_a_buffer_that_is_flushed_once_in_each_epoch_loses_no_weights(tmp_path, is_prompt):
     (tmp_path / "late.py").write_text(LATE_PYTHON)

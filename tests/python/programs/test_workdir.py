@@ -88,6 +88,7 @@ while True:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("workdir", "part", "pattern"),
     [
@@ -237,6 +238,7 @@ time.sleep(600)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [2_000_000, 20_000_000])
 def test_a_machine_downloads_and_unpacks_once_and_has_the_same_paths(tmp_path, size):
     (tmp_path / "project").mkdir()

@@ -166,6 +166,7 @@ def test_the_notebook_survives_an_interrupt_and_a_kill_and_runs_on_a_fleet(dist,
             assert kernel.value("[sweep.state, len({t['worker'] for t in sweep.trials})]") == ["completed", 2]
 
 
+@pytest.mark.slow
 def test_the_archive_has_the_binary_completions_and_licences(dist, tmp_path):
     (archive,) = dist.glob("bonfire-*-linux-*.tar.gz")
     run("tar", "--extract", "--strip-components=1", "--file", archive, cwd=tmp_path)

@@ -11,6 +11,8 @@ from support.paths import BONFIRE
 from support.servers import call
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 SPEC = """
 kind: sweep
 version: 1

@@ -20,6 +20,8 @@ from support import needs
 from support.fleet import fleet
 from support.servers import digits
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory):
@@ -37,7 +39,6 @@ def blob(image, about):
     return (image / "blobs" / about["digest"].replace(":", "/")).read_bytes()
 
 
-@pytest.mark.slow
 def test_the_same_model_gives_the_same_image(folder):
     first, second = [(folder / image / "index.json").read_bytes() for image in ["image", "again"]]
     assert first == second

@@ -15,6 +15,8 @@ from support.fleet import fleet
 from support.paths import BONFIRE
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
@@ -55,7 +57,6 @@ def test_a_better_model_is_refitted_and_may_differ(server, tmp_path):
     wait_until(lambda: not [row for row in served.json("sweep", "list") if "bonfire.retraining" in row["tags"]], 180)
 
 
-@pytest.mark.slow
 def test_a_refitted_version_is_only_replaced_by_another_one(server, tmp_path):
     old = table(200, by_sum)
     served = Served(server, tmp_path, old)
@@ -70,7 +71,6 @@ def test_a_refitted_version_is_only_replaced_by_another_one(server, tmp_path):
 
 
 @pytest.mark.parametrize("timed", [False, True])
-@pytest.mark.slow
 def test_rounded_rows_are_not_new(server, tmp_path, timed):
     def rounded(rows):
         return [{name: round(value, 2) for name, value in row.items()} for row in rows]
@@ -158,7 +158,6 @@ def test_a_worse_model_is_not_registered(server, tmp_path):
     assert (record["refit"], len(served.json("model", "show", served.name)["versions"])) == (None, 1)
 
 
-@pytest.mark.slow
 def test_a_split_by_time_trains_on_new_rows(server, tmp_path):
     def in_shop(rows, shop):
         return [row | {"shop": shop} for row in rows]
@@ -171,7 +170,6 @@ def test_a_split_by_time_trains_on_new_rows(server, tmp_path):
     assert comparison["new"] < 1 and comparison["served"] > 4, comparison
 
 
-@pytest.mark.slow
 def test_the_validation_rows_are_the_newest_too(server, tmp_path):
     def add_valid(first):
         rows = "".join(f"{r['day']},{r['x']},{r['y']},{r['label']}\n" for r in table(50, by_sum, first))
@@ -224,7 +222,6 @@ def test_each_version_gets_its_own_views(server, tmp_path):
             process.terminate()
 
 
-@pytest.mark.slow
 def test_a_new_column_cannot_hide_a_feature(server, tmp_path):
     rows = table(400, by_x)
     (tmp_path / "scores.csv").write_text("who,day,x\n" + "".join(f"{r['day']},0,{r['x']}\n" for r in rows))
@@ -248,7 +245,6 @@ def test_a_new_column_cannot_hide_a_feature(server, tmp_path):
     assert served.columns(2) == served.columns(1) and {"x", "scored.x", "score"} <= set(served.columns(1))
 
 
-@pytest.mark.slow
 def test_views_in_another_order_are_named_as_the_cause(server, tmp_path):
     rows = table(200, by_x)
     (tmp_path / "points.csv").write_text("who,day,x,y\n" + "".join(f"{r['day']},0,{r['x']},{r['y']}\n" for r in rows))
@@ -265,7 +261,6 @@ def test_views_in_another_order_are_named_as_the_cause(server, tmp_path):
         served.retrain()
 
 
-@pytest.mark.slow
 def test_only_the_spec_changes_the_columns(server, tmp_path):
     old = table(200, by_sum)
     served = Served(server, tmp_path, old, alias="live")

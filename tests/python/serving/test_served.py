@@ -90,6 +90,7 @@ def test_a_retraining_keeps_its_rows_and_its_sweep(server, tmp_path):
         server.run(*words)
 
 
+@pytest.mark.slow
 def test_the_file_of_a_spec_puts_no_old_rows_back(server, tmp_path):
     def newest():
         return served.json("dataset", "show", "days")["rows"]

@@ -9,6 +9,8 @@ from support.team import team
 from support.tmux import terminal
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 expect = pytest.importorskip("playwright.sync_api").expect
 expect.set_options(timeout=20_000)
 

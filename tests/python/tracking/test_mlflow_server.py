@@ -179,6 +179,7 @@ def test_values_arrive_while_a_trial_runs_and_once_despite_lost_answers(folder, 
     assert set(sent.values()) == {1}
 
 
+@pytest.mark.slow
 def test_a_sweep_that_ends_during_an_outage_arrives_after_a_restart(folder, mlflow, door):
     old = folder.json("run", folder.program("old", [1]))["sweep"]
     is_back = threading.Event()
@@ -272,6 +273,7 @@ def test_a_busy_server_gets_the_pause_that_it_asks_for(folder, mlflow, door):
     assert times[1] - times[0] >= 4
 
 
+@pytest.mark.slow
 def test_the_workspace_and_the_login_are_those_of_mlflows_client(folder, door):
     (folder.path / ".mlflow").mkdir()
     login = "[mlflow]\nmlflow_tracking_username = ann\nmlflow_tracking_password = secret\n"
@@ -317,6 +319,7 @@ with mlflow.start_run():
 """
 
 
+@pytest.mark.slow
 def test_a_script_in_place_is_ranked_and_its_nested_runs_are_sent_below_its_trial(folder, mlflow):
     (folder.path / "code/train.py").write_text(NESTED)
     search = {"objective": {"metric": "loss", "goal": "minimize"}}
@@ -426,6 +429,7 @@ def test_a_pipeline_is_only_deleted_when_the_server_has_all_its_steps(folder, ml
     assert len(folder.json("sweep", "delete", "--pipeline", steps)["deleted"]) == 2
 
 
+@pytest.mark.slow
 def test_external_trials_and_what_a_program_logs_through_mlflow_arrive(folder, mlflow):
     logs = "import mlflow; mlflow.log_param('depth', 3); mlflow.set_tag('by', 'script'); mlflow.log_metric('m', 2, 5)"
     sweep = json.loads(
@@ -445,6 +449,7 @@ def test_external_trials_and_what_a_program_logs_through_mlflow_arrive(folder, m
         check_sweep(fleet.json, mlflow, sweep)
 
 
+@pytest.mark.slow
 def test_a_first_copy_that_has_finished_while_it_was_lost_gets_a_run_with_only_its_values(tmp_path, mlflow):
     def sent_losses(job):
         run = mlflow.runs(job.sweep).get(job.name)
@@ -465,6 +470,7 @@ def test_a_first_copy_that_has_finished_while_it_was_lost_gets_a_run_with_only_i
         fleet.end("coordinator")
 
 
+@pytest.mark.slow
 def test_a_restored_fleet_sends_what_it_trains_again(folder, mlflow):
     def send(*data):
         assert folder.json("sweep", "send", "last", "--mlflow", mlflow.url, *data)["complete"]

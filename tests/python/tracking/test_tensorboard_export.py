@@ -10,9 +10,12 @@ import urllib.request
 from contextlib import ExitStack, contextmanager
 
 import numpy
+import pytest
 
 from support.scalars import python
 from support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 # Its first attempt goes beyond its checkpoint and fails. The second one repeats a step with another value.
 RESTARTING = """

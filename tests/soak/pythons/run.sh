@@ -22,7 +22,7 @@ use_python() { # VERSION
   PATH="${python%/*}:$PATH"
 }
 
-with_older_scripts() { "$usual" -m pytest --quiet -p soak.pythons.older_python "$@"; }
+with_older_scripts() { "$usual" -m pytest --quiet -m 'not soak and not released' -p soak.pythons.older_python "$@"; }
 
 status=0
 for version in ${BONFIRE_PYTHONS:-3.15 3.9 3.8}; do
@@ -32,7 +32,8 @@ for version in ${BONFIRE_PYTHONS:-3.15 3.9 3.8}; do
   3.15)
     # These two files import onnxruntime, which has no wheel for 3.15.
     mapfile -t core < <(core_without 'test_meaning.py|test_weights.py')
-    python3 -m pytest --quiet "${core[@]}" "${hook[@]}" "$tune" tests/python/functions/test_tune.py tests/soak/pythons \
+    python3 -m pytest --quiet -m 'not soak and not released' "${core[@]}" "${hook[@]}" "$tune" \
+      tests/python/functions/test_tune.py tests/soak/pythons \
       --deselect python/functions/test_tune.py::test_captured_tensors_on_two_workers "$@" || status=1 # that test needs PyTorch
     ;;
   3.9)

@@ -5,4 +5,4 @@ use_binary
 use_torch
 scripts/rust-crates.sh build --all-targets
 [ $# != 0 ] || cargo nextest run --workspace --tests --locked --profile quick --ignore-default-filter -E 'not default()'
-pytest --quiet -m slow --numprocesses auto --maxprocesses 8 --dist loadfile tests/python "$@"
+pytest --quiet -m 'slow and not soak and not released' --numprocesses auto --maxprocesses 8 --dist loadfile tests/python "$@"
