@@ -18,7 +18,7 @@ from fnmatch import fnmatchcase
 from weakref import WeakKeyDictionary
 
 import bonfire_messages
-from bonfire_imports import after_import, around
+from bonfire_imports import around, before_optimizer_step
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -373,12 +373,6 @@ def _open_hdf5(init: Any, self: Any, name: Any, *arguments: Any, **options: Any)
     init(self, name, *arguments, **options)
 
 
-def _adapt_optimizers(module: Any) -> None:
-    # torch.compile must not trace the hook.
-    hide = getattr(sys.modules["torch"], "_disable_dynamo", lambda function: function)
-    module.register_optimizer_step_pre_hook(hide(_before_step))
-
-
 def _begin_process() -> None:
     global _fork, _pid, _steps
     _fork = _Job() if _steps else None
@@ -413,7 +407,7 @@ def _install() -> None:
         # A new TextIOWrapper asks its file whether it is seekable.
         stream.buffer.seekable = lambda ask=stream.buffer.seekable: _after(lambda: _expect_stream(1))(ask)
         stream.reconfigure = lambda change=stream.reconfigure, **new: change(**{**new, "line_buffering": True})
-    after_import("torch.optim.optimizer", _adapt_optimizers)
+    before_optimizer_step(_before_step)
     for keras in ("keras.src.callbacks.callback_list", "tf_keras.src.callbacks"):
         around(keras, "CallbackList.on_train_batch_begin", _after(_step))
     around("torch.nn.modules.module", "Module.load_state_dict", _after(_before_load))

@@ -36,6 +36,17 @@ def around(module: str, name: str, wrapper: Callable[..., Any]) -> None:
     after_import(module, adapt)
 
 
+def before_optimizer_step(hook: Callable[..., None]) -> None:
+    """Calls `hook` with each optimiser of PyTorch that is about to make a step."""
+
+    def adapt(module: Any) -> None:
+        # torch.compile must not trace the hook.
+        hide = getattr(sys.modules["torch"], "_disable_dynamo", lambda function: function)
+        module.register_optimizer_step_pre_hook(hide(hook))
+
+    after_import("torch.optim.optimizer", adapt)
+
+
 def _adapt(name: str, module: object) -> None:
     for adapter in _adapters.pop(name, []):
         try:

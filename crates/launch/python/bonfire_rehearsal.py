@@ -8,7 +8,7 @@ import time
 from contextlib import suppress
 from typing import Any
 
-from bonfire_imports import after_import, around
+from bonfire_imports import around, before_optimizer_step
 
 _FOLDER = os.environ["BONFIRE_REHEARSAL"]
 _PAUSES_MAX = 8
@@ -55,12 +55,7 @@ def _announce(announce: Any, *arguments: Any) -> None:
         _pause(0.5)
 
 
-def _adapt_optimizers(module: Any) -> None:
-    hide = getattr(sys.modules["torch"], "_disable_dynamo", lambda function: function)
-    module.register_optimizer_step_pre_hook(hide(_before_step))
-
-
-after_import("torch.optim.optimizer", _adapt_optimizers)
+before_optimizer_step(_before_step)
 around(
     "keras.src.callbacks.callback_list",
     "CallbackList.on_train_batch_begin",

@@ -17,7 +17,7 @@ from typing import Any
 
 import bonfire_training
 import bonfire_wandb
-from bonfire_imports import after_import, around
+from bonfire_imports import after_import, around, before_optimizer_step
 
 _IS_INIT = "BONFIRE_SURVEY" in os.environ
 _FOLDER = os.environ["BONFIRE_SURVEY" if _IS_INIT else "BONFIRE_REHEARSAL"]
@@ -48,6 +48,18 @@ def _before(module: str, name: str, observe: Callable[..., object]) -> None:
         with suppress(Exception):  # the script must run as it does by hand
             observe(*arguments, **options)
         return function(*arguments, **options)
+
+    around(module, name, call)
+
+
+def _after(module: str, name: str, observe: Callable[..., object]) -> None:
+    """`observe` gets the result, and then the arguments."""
+
+    def call(function: Any, /, *arguments: Any, **options: Any) -> Any:
+        result = function(*arguments, **options)
+        with suppress(Exception):
+            observe(result, *arguments, **options)
+        return result
 
     around(module, name, call)
 
@@ -121,64 +133,46 @@ def _as_declared(action: Any, value: Any) -> Any:
     return None if value is False and is_text and action.nargs != 0 and not action.choices else value
 
 
-def _parse(parse: Any, parser: Any, *arguments: Any, **options: Any) -> Any:
-    parsed = parse(parser, *arguments, **options)
+def _note_argparse(parsed: Any, parser: Any, *_: Any, **__: Any) -> None:
     # The options of a launcher are not those of its script.
-    with suppress(Exception):
-        if not any(action.dest == "training_script" for action in parser._actions):
-            values = dict(_flat(parsed[0]))
-            # Such an argument takes all options that follow it.
-            is_early = any(action.nargs in ("...", "A...") for action in parser._actions)
-            for action in (one for one in parser._actions if one.option_strings and one.dest in values):
-                flags = sorted(action.option_strings, key=lambda flag: not flag.startswith("--"))
-                way = "switch" if action.nargs == 0 else "option"
-                _option(
-                    action.dest,
-                    _as_declared(action, values[action.dest]),
-                    way,
-                    flags,
-                    help=str(action.help or ""),
-                    is_early=is_early,
-                )
-    return parsed
-
-
-def _parse_click(parse: Any, command: Any, context: Any, *arguments: Any) -> Any:
-    rest = parse(command, context, *arguments)
-    with suppress(Exception):
-        values = dict(_flat(context.params))
-        for one in (one for one in command.params if one.name in values and one.opts[0].startswith("-")):
-            flags = sorted(one.opts, key=lambda flag: not flag.startswith("--"))
-            value = values[one.name]
-            if one.type.name == "boolean":
-                value = bool(value)
-            elif one.default is False and value in (False, "False"):
-                value = None
-            _option(
-                one.name,
-                value,
-                "switch" if one.is_flag else "option",
-                flags,
-                help=one.help or "",
-            )
-    return rest
-
-
-def _parse_absl(parse: Any, flags: Any, *arguments: Any, **options: Any) -> Any:
-    rest = parse(flags, *arguments, **options)
-    with suppress(Exception):
-        _options(
-            {flag.name: flag.value for flag in flags.get_key_flags_for_module("__main__")},
-            "_",
+    if any(action.dest == "training_script" for action in parser._actions):
+        return
+    values = dict(_flat(parsed[0]))
+    # Such an argument takes all options that follow it.
+    is_early = any(action.nargs in ("...", "A...") for action in parser._actions)
+    for action in (one for one in parser._actions if one.option_strings and one.dest in values):
+        flags = sorted(action.option_strings, key=lambda flag: not flag.startswith("--"))
+        way = "switch" if action.nargs == 0 else "option"
+        _option(
+            action.dest,
+            _as_declared(action, values[action.dest]),
+            way,
+            flags,
+            help=str(action.help or ""),
+            is_early=is_early,
         )
-    return rest
 
 
-def _parse_tyro(parse: Any, *arguments: Any, **options: Any) -> Any:
-    parsed = parse(*arguments, **options)
-    with suppress(Exception):
-        _options(parsed, "-")
-    return parsed
+def _note_click(_rest: Any, command: Any, context: Any, *_: Any) -> None:
+    values = dict(_flat(context.params))
+    for one in (one for one in command.params if one.name in values and one.opts[0].startswith("-")):
+        flags = sorted(one.opts, key=lambda flag: not flag.startswith("--"))
+        value = values[one.name]
+        if one.type.name == "boolean":
+            value = bool(value)
+        elif one.default is False and value in (False, "False"):
+            value = None
+        _option(
+            one.name,
+            value,
+            "switch" if one.is_flag else "option",
+            flags,
+            help=one.help or "",
+        )
+
+
+def _note_absl(_rest: Any, flags: Any, *_: Any, **__: Any) -> None:
+    _options({flag.name: flag.value for flag in flags.get_key_flags_for_module("__main__")}, "_")
 
 
 def _options(holder: Any, separator: str) -> None:
@@ -278,11 +272,6 @@ def _step(optimizer: Any, *_: object) -> None:
         time.sleep(60)
 
 
-def _adapt_optimizers(module: Any) -> None:
-    hide = getattr(sys.modules["torch"], "_disable_dynamo", lambda function: function)
-    module.register_optimizer_step_pre_hook(hide(_step))
-
-
 def _log(channel: str, values: Mapping[str, Any]) -> None:
     values = {name: one.item() if getattr(one, "shape", ()) == (1,) else one for name, one in values.items()}
     for name, value in bonfire_wandb.numbers(values):
@@ -315,7 +304,7 @@ def _settings(way: str, settings: Any) -> None:
             _option(name, value, way, [name])
 
 
-after_import("torch.optim.optimizer", _adapt_optimizers)
+before_optimizer_step(_step)
 _before(
     "keras.src.callbacks.callback_list",
     "CallbackList.on_train_batch_begin",
@@ -365,10 +354,10 @@ _before(
 )
 bonfire_wandb.on_log(lambda values, _: _log("wandb", values))
 bonfire_wandb.on_read(lambda settings: _settings("wandb", settings))
-around("argparse", "ArgumentParser.parse_known_args", _parse)
-around("click.core", "Command.parse_args", _parse_click)
-around("absl.flags._flagvalues", "FlagValues.__call__", _parse_absl)
-around("tyro", "cli", _parse_tyro)
+_after("argparse", "ArgumentParser.parse_known_args", _note_argparse)
+_after("click.core", "Command.parse_args", _note_click)
+_after("absl.flags._flagvalues", "FlagValues.__call__", _note_absl)
+_after("tyro", "cli", lambda parsed, *_, **__: _options(parsed, "-"))
 around("os", "_Environ.__getitem__", _read_variable)
 # PyTorch reads some of its variables only when it loads a checkpoint, or outside Python.
 after_import("torch", lambda _: _tell_variables("TORCH_"))

@@ -97,7 +97,7 @@ def answer() -> None:
     folder = Path(sys.argv[2])
     root = folder / "root"
     modules, arguments = json.loads((folder / "question").read_text("utf-8"))
-    _payload.become_main(_payload.arguments(arguments, root))
+    _payload.become_main(arguments, root)
     guard, failed = _Guard(root), {}
     sys.addaudithook(guard.check)
     for name in modules:

@@ -34,32 +34,19 @@ class Format(NamedTuple):
     classes: Sequence[str] | None
 
     def check(self) -> None:
-        for is_wrong, text in [
-            (
-                self.rows not in (None, "jsonl", "npy", "files"),
-                'rows must be "jsonl", "npy" or "files"',
-            ),
-            (
-                self.labels not in (None, "top", "parent"),
-                'labels must be "top" or "parent"',
-            ),
-            (self.window is not None and self.window < 1, "window must be at least 1"),
-            (
-                self.window and self.rows,
-                "window already says what a row is: leave out rows",
-            ),
-            (
-                self.dtype is not None and not self.window,
-                "dtype needs window, the number of tokens in a row",
-            ),
-            (
-                self.columns is not None
-                and (isinstance(self.columns, str) or not self.columns),
-                "columns must be a list of names",
-            ),
-        ]:
-            if is_wrong:
-                raise ValueError(text)
+        if self.rows not in (None, "jsonl", "npy", "files"):
+            raise ValueError('rows must be "jsonl", "npy" or "files"')
+        if self.labels not in (None, "top", "parent"):
+            raise ValueError('labels must be "top" or "parent"')
+        if self.window is not None and self.window < 1:
+            raise ValueError("window must be at least 1")
+        if self.window and self.rows:
+            raise ValueError("window already says what a row is: leave out rows")
+        if self.dtype is not None and not self.window:
+            raise ValueError("dtype needs window, the number of tokens in a row")
+        columns = self.columns
+        if columns is not None and (isinstance(columns, str) or not columns):
+            raise ValueError("columns must be a list of names")
 
     def open(self, files: Files, pattern: str) -> Rows:
         if len(files) == 0:

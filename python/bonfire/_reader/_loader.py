@@ -81,8 +81,10 @@ class DataLoader:
         )
         self._saved: Mapping[str, Any] | None = None
         self._looks = 0
-        _watch_accelerate()
-        _correct_lightning()
+        _call_before("accelerate", "Accelerator", "prepare", _warn_of_prepare)
+        for package in ("lightning.pytorch", "pytorch_lightning"):
+            module = f"{package}.trainer.connectors.logger_connector.result"
+            _call_before(module, "_ResultMetric", "compute", _allow_fractions)
 
     @property
     def epoch(self) -> int:
@@ -355,49 +357,39 @@ def _count_calls() -> int | None:
     return None
 
 
-def _watch_accelerate() -> None:
-    accelerator = getattr(sys.modules.get("accelerate"), "Accelerator", None)
-    if accelerator is None or hasattr(accelerator.prepare, "is_watched"):
+def _call_before(module: str, kind: str, name: str, hook: Callable[..., None]) -> None:
+    """If the module is imported, `hook` gets the positional arguments of each call of a method."""
+    owner = getattr(sys.modules.get(module), kind, None)
+    if owner is None or hasattr(method := getattr(owner, name), "is_watched"):
         return
-    prepare = accelerator.prepare
 
-    @functools.wraps(prepare)
-    def warn_and_prepare(self: Any, *arguments: Any, **keywords: Any) -> Any:
-        if any(isinstance(argument, DataLoader) for argument in arguments):
-            bonfire._warn(
-                "reader-accelerate",
-                "accelerate does not prepare a bonfire.DataLoader, so leave it out. Its length "
-                "already counts the steps of one process, while a prepared scheduler counts "
-                "those of all. Move its batches to the device yourself, and use reduce, since "
-                "gather_for_metrics needs batches of equal size",
-            )
-        return prepare(self, *arguments, **keywords)
+    @functools.wraps(method)
+    def watched(self: Any, *arguments: Any, **keywords: Any) -> Any:
+        hook(self, *arguments)
+        return method(self, *arguments, **keywords)
 
-    vars(warn_and_prepare)["is_watched"] = True
-    accelerator.prepare = warn_and_prepare
+    vars(watched)["is_watched"] = True
+    setattr(owner, name, watched)
 
 
-def _correct_lightning() -> None:
+def _warn_of_prepare(_accelerator: Any, *arguments: Any) -> None:
+    if any(isinstance(argument, DataLoader) for argument in arguments):
+        bonfire._warn(
+            "reader-accelerate",
+            "accelerate does not prepare a bonfire.DataLoader, so leave it out. Its length "
+            "already counts the steps of one process, while a prepared scheduler counts "
+            "those of all. Move its batches to the device yourself, and use reduce, since "
+            "gather_for_metrics needs batches of equal size",
+        )
+
+
+def _allow_fractions(metric: Any) -> None:
     """For a mean with `sync_dist`, Lightning averages the processes' numbers of rows as integers.
 
     That is only right if they are equal, which they are with PyTorch's repeated rows.
     """
-    for package in ("lightning.pytorch", "pytorch_lightning"):
-        name = f"{package}.trainer.connectors.logger_connector.result"
-        metric = getattr(sys.modules.get(name), "_ResultMetric", None)
-        if metric and not hasattr(metric.compute, "is_watched"):
-            metric.compute = _with_fractions(metric.compute)
-
-
-def _with_fractions(compute: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    @functools.wraps(compute)
-    def convert_and_compute(self: Any) -> Any:
-        if hasattr(self, "cumulated_batch_size"):
-            self.cumulated_batch_size = self.cumulated_batch_size.to(self.value.dtype)
-        return compute(self)
-
-    vars(convert_and_compute)["is_watched"] = True
-    return convert_and_compute
+    if hasattr(metric, "cumulated_batch_size"):
+        metric.cumulated_batch_size = metric.cumulated_batch_size.to(metric.value.dtype)
 
 
 keep_pickled_names(__name__)

@@ -16,8 +16,6 @@ from typing import Any
 
 import bonfire
 
-from ._values import warn
-
 Entry = tuple[str, str]
 """A path with its stamp, or the description of another input with `UNKNOWN`."""
 UNKNOWN, MISSING = "unknown", "missing"
@@ -161,7 +159,8 @@ class _Watch:
         except OSError:
             if not entry[1].startswith((MISSING, LINK)):
                 self.is_on = False  # a sweep keeps only the first warning of a topic
-                warn(TOPIC, f"{CANNOT_COMPARE}{entry[0]} on {os.uname().nodename}")
+                text = f"{CANNOT_COMPARE}{entry[0]} on {os.uname().nodename}"
+                bonfire._warn(TOPIC, text)
 
     def _append(self, journal: str, entry: Entry) -> None:
         if self._known is None:

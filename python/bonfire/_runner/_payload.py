@@ -179,7 +179,7 @@ def load(plan: dict[str, Any], sent: Path, root: Path) -> tuple[Any, dict[str, A
 
 
 def _become_script(plan: dict[str, Any], root: Path) -> None:
-    main = become_main(arguments(plan["arguments"], root))
+    main = become_main(plan["arguments"], root)
     if script := plan["script"]:
         main.__file__ = script if os.path.exists(script) else str(at(root, script))
     sys.path[:0] = [str(at(root, folder)) for folder in plan["import_path"]]
@@ -192,16 +192,13 @@ def _display(*objects: object, **_: object) -> None:
     print(*objects, sep="\n")
 
 
-def become_main(argv: list[str]) -> ModuleType:
+def become_main(arguments: list[str], root: Path) -> ModuleType:
     """Replaces `__main__` by an empty module, for the functions and classes of the caller's."""
     main = sys.modules["__main__"] = ModuleType("__main__")
-    main.__spec__, sys.argv = ModuleSpec(MAIN, None), argv
+    main.__spec__ = ModuleSpec(MAIN, None)
+    # A library that starts the first word again must not run the caller's whole script.
+    sys.argv = [str(at(root, arguments[0])), *arguments[1:]]
     return main
-
-
-def arguments(given: list[str], root: Path) -> list[str]:
-    """`sys.argv`. A library that starts its first word again must not run the caller's whole script."""
-    return [str(at(root, given[0])), *given[1:]]
 
 
 def _arrays(folder: Path) -> list[memoryview]:

@@ -22,7 +22,7 @@ from typing import Any, NoReturn
 
 import bonfire
 
-from . import _mirror, _opened, _payload, _trial, _values
+from . import _mirror, _opened, _payload, _trial
 
 # The function's folder.
 HERE = Path(__file__).absolute().parents[1]
@@ -73,7 +73,7 @@ def start(main: dict[str, Any]) -> None:
         text = f"in this container, files= from outside the current folder are only in it, as {names}"
         differences.append(("files-outside", text))
     for topic, text in differences:
-        _values.warn(topic, text)
+        bonfire._warn(topic, text)
     _trial.run(plan, lambda: payload or _payload.load(plan, HERE, mirror.root), mirror)
 
 

@@ -35,11 +35,6 @@ def metrics_of(result: Any, names: list[str]) -> dict[str, Any]:
     return found
 
 
-def warn(topic: str, text: str) -> None:
-    """Adds it to the warnings of the sweep."""
-    bonfire._warn(topic, text)
-
-
 class Returned:
     """Makes the returned value count, although the function may log the objective before.
 
@@ -75,13 +70,13 @@ class Returned:
             self.last and "step" in self.last and bonfire._last_epoch is None
         )
         if self.unit == "epoch" and has_only_steps:
-            warn(
+            bonfire._warn(
                 "steps-without-epochs",
                 "the scheduler counts epochs, but the function logs only steps, so no trial is stopped early; "
                 'log epoch= too, or set unit: step, as in scheduler={"kind": "auto", "unit": "step", "max": STEPS}',
             )
         elif self.unit and not self.last and self.logged == "unexpected":
-            warn(
+            bonfire._warn(
                 "scheduler-without-values",
                 "the function reports no value before it returns, so the scheduler cannot stop it early; "
                 f"yield or log {self.names[0]} after each {self.unit}",
@@ -101,7 +96,7 @@ class Returned:
         name = self.names[0]
         is_beaten = self.best and (self.best[name] - found[name]) * self.sign < 0
         if is_beaten and self.logged in ("compete", "unexpected"):
-            warn(
+            bonfire._warn(
                 "logged-value",
                 f"a logged {name} counts, because it is better than the returned one; log it under another name",
             )

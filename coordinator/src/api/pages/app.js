@@ -7,7 +7,7 @@ import { act, h, patch } from "./dom.js";
 import { experimentPage, experimentsPage } from "./experiment.js";
 import { modelPage, modelsPage } from "./models.js";
 import { overviewPage, sweepsPage } from "./overview.js";
-import { button, card, code, heading, problem } from "./parts.js";
+import { button, card, code, form, heading, problem } from "./parts.js";
 import { queuePage } from "./queue.js";
 import { LoggedOut, Missing, send, storeToken, storedToken } from "./requests.js";
 import { runPage } from "./run.js";
@@ -52,19 +52,15 @@ async function login(token) {
 }
 
 function loginView() {
-  const onsubmit = (event) => {
-    event.preventDefault();
-    act(() => login(event.target.elements.token.value.trim()));
-  };
+  const submit = ({ elements }) => act(() => login(elements.token.value.trim()));
   const field = h("input", { id: "token", type: "password", autocomplete: "current-password", required: true, autofocus: true });
-  const form = h("form", { class: "filter", onsubmit }, h("label", { for: "token" }, "Token"), field, h("button", {}, "Log in"));
   return h(
     "div",
     { class: "login" },
     card("Log in", [
       problem(storedToken() && !actionError && `You are logged out: ${loadError.message}`),
       h("p", {}, "The command ", code("bonfire open"), " opens this page logged in. Or enter a token:"),
-      form,
+      form([h("label", { for: "token" }, "Token"), field], "Log in", submit),
     ]),
   );
 }

@@ -1,12 +1,12 @@
 // Compares runs and trials side by side: their metrics, what differs in their inputs and their code, and their curves.
 
-import { choices, h, reload } from "./dom.js";
+import { choices, h } from "./dom.js";
 import { byName, count, distinct, number } from "./format.js";
 import { metricsView } from "./metrics.js";
-import { card, empty, firstOf, heading, link, problem, select, toggle, trialPath, when } from "./parts.js";
+import { card, empty, firstOf, heading, link, problem, searchBox, select, toggle, trialPath, when } from "./parts.js";
 import { GROUPS, codeCard, withProvenance } from "./provenance.js";
 import { address, call, escaped, orNull, quoted } from "./requests.js";
-import { RUN_COLUMNS, chosenIds, curveReader, readRun, readRuns, runDuration, runName, runState, tickColumn, valueKind } from "./runs.js";
+import { RUN_COLUMNS, chosenIds, curveReader, readRun, readRuns, runDuration, runName, runState, search, tickColumn, valueKind } from "./runs.js";
 import { byInterest, extent, isSystem, likelyGoal } from "./series.js";
 import { chosenPage, grid, pager } from "./table.js";
 
@@ -140,20 +140,9 @@ export function comparePage() {
     if (candidates.runs.length === 0 && chosenPage("page") > 1) search({});
   }
 
-  function search(changes) {
-    choices.set({ page: null, ...changes });
-    reload();
-  }
-
   function candidatesCard() {
     const oninput = (event) => search({ name: event.target.value });
-    const field = h("input", {
-      type: "search",
-      placeholder: "Search by name",
-      "aria-label": "Search by name",
-      value: choices.get("name", ""),
-      oninput,
-    });
+    const field = searchBox("Search by name", { value: choices.get("name", ""), oninput });
     const ids = chosenIds();
     const columns = [tickColumn(), RUN_COLUMNS.name, RUN_COLUMNS.started];
     return card("Add runs", [

@@ -2,9 +2,9 @@
 
 import { h } from "./dom.js";
 import { bytes, duration, number } from "./format.js";
-import { card, empty, heading, link, quiet, sweepLink, tiles, when } from "./parts.js";
+import { card, empty, heading, link, quiet, sweepLink, tiles } from "./parts.js";
 import { call, escaped } from "./requests.js";
-import { table } from "./table.js";
+import { table, timeColumn } from "./table.js";
 
 // A dataset with `tree` has unchanged files instead of rows.
 const size = (dataset) => (dataset.tree ?? dataset).bytes;
@@ -118,7 +118,7 @@ function versionsCard({ name, version }, versions) {
   const open = (one) => link(`/datasets/${escaped(`${name}@${one.version}`)}`, one.version.slice(0, 12));
   const columns = [
     { name: "Version", class: "name", get: (one) => one.version, show: (one) => [open(one), one === versions.at(-1) && quiet(" newest")] },
-    { name: "Added", get: (one) => one.added, show: (one) => when(one.added), descends: true },
+    timeColumn("Added", (one) => one.added, { descends: true }),
     { name: "Rows", get: (one) => one.rows, descends: true },
     { name: "Size", class: "number", get: (one) => one.bytes, show: (one) => bytes(one.bytes), descends: true },
     { name: "Source", class: "minor", get: (one) => one.source },

@@ -11,6 +11,7 @@ const SVG = "http://www.w3.org/2000/svg";
 export const h = (name, attributes, ...children) => ({ name, attributes: attributes ?? {}, children });
 
 const isAbsent = (value) => value === undefined || value === null || value === false;
+export const isGiven = (value) => !isAbsent(value) && value !== "";
 /** The identity and the attributes with which each node was last updated. */
 const known = new WeakMap();
 
@@ -18,7 +19,7 @@ const known = new WeakMap();
 function* identified(children, path) {
   for (const [index, child] of children.entries()) {
     if (Array.isArray(child)) yield* identified(child, `${path}${index}.`);
-    else if (isAbsent(child) || child === "") continue;
+    else if (!isGiven(child)) continue;
     else if (typeof child !== "object") yield [`${path}${index}`, String(child)];
     else yield [`${path}${child.name} ${child.attributes.key ?? index}`, child];
   }
@@ -96,10 +97,15 @@ export const choices = {
     const query = new URLSearchParams(location.search);
     for (const [name, values] of Object.entries(changes)) {
       query.delete(name);
-      for (const value of [values].flat()) if (!isAbsent(value) && value !== "") query.append(name, value);
+      for (const value of [values].flat()) if (isGiven(value)) query.append(name, value);
     }
     history.replaceState(null, "", location.pathname + (query.size > 0 ? `?${query}` : ""));
     redraw();
+  },
+  /** Like `set`, for settings that need other data. */
+  setAndReload(changes) {
+    choices.set(changes);
+    reload();
   },
   /** Adds a value to a list, or removes it. */
   toggle(name, value) {

@@ -4,7 +4,7 @@ import { act, choices, h, redraw, reload } from "./dom.js";
 import { runFilter } from "./filter.js";
 import { byName, count, distinct } from "./format.js";
 import { metricsView } from "./metrics.js";
-import { button, card, checkbox, empty, experimentLink, heading, link, problem, quiet, sweepLink, toggle, when } from "./parts.js";
+import { button, card, checkbox, empty, experimentLink, form, heading, link, problem, quiet, searchBox, sweepLink, toggle } from "./parts.js";
 import { MLFLOW, Refused, address, call, escaped, orNull } from "./requests.js";
 import {
   RUN_COLUMNS,
@@ -18,10 +18,11 @@ import {
   readRun,
   readRuns,
   runName,
+  search,
   tickColumn,
 } from "./runs.js";
 import { byInterest, isTechnical } from "./series.js";
-import { PAGE_ROWS, chosenOrder, chosenPage, grid, pager, table } from "./table.js";
+import { PAGE_ROWS, chosenOrder, chosenPage, grid, pager, table, timeColumn } from "./table.js";
 import { comparisonCard, readComparison } from "./variants.js";
 
 /** Without ticks, the charts show this many runs from the top of the table. */
@@ -39,7 +40,7 @@ export function experimentsPage() {
     { name: "Runs", get: (one) => one.runs, descends: true },
     { name: "Running", get: (one) => one.running || null, descends: true },
     { name: "Failed", get: (one) => one.failed || null, descends: true },
-    { name: "Newest run", get: (one) => one.newest, show: (one) => when(one.newest), descends: true },
+    timeColumn("Newest run", (one) => one.newest, { descends: true }),
   ];
   return {
     title: () => "Experiments",
@@ -51,12 +52,6 @@ export function experimentsPage() {
       card("Log from a program", [h("p", {}, "Set these variables for MLflow's client:"), h("pre", {}, loggingHelp())]),
     ],
   };
-}
-
-/** Changes which rows are shown. */
-function search(changes) {
-  choices.set({ page: null, ...changes });
-  reload();
 }
 
 const order = () => chosenOrder("sort", "-start_time", (sort) => search({ sort }));
@@ -84,20 +79,14 @@ function defaultColumns(runs, objective, important) {
 }
 
 function filterForm() {
-  const onsubmit = (event) => {
-    event.preventDefault();
-    search({ filter: event.target.elements.filter.value.trim() });
-  };
-  const field = h("input", {
-    type: "search",
+  const field = searchBox("Filter runs", {
     name: "filter",
     value: choices.get("filter", ""),
     placeholder: "resnet since yesterday and metrics.loss < 0.1",
-    "aria-label": "Filter runs",
     spellcheck: "false",
     oninput: (event) => event.target.value === "" && search({ filter: null }),
   });
-  return h("form", { class: "filter", role: "search", onsubmit }, field, h("button", {}, "Filter"));
+  return form(field, "Filter", ({ elements }) => search({ filter: elements.filter.value.trim() }), { role: "search" });
 }
 
 /** Returns a function that shows a menu of all columns. Their names are read when it is opened. */
@@ -129,7 +118,7 @@ function columnMenu(path) {
       );
     };
     const groups = keys ? Object.entries({ metrics: "Metrics", params: "Parameters", tags: "Tags" }).map(group) : quiet("Loading…");
-    const field = h("input", { type: "search", placeholder: "Search columns", "aria-label": "Search columns", oninput });
+    const field = searchBox("Search columns", { oninput });
     return h("details", { class: "menu", ontoggle }, h("summary", { class: "button" }, "Columns"), h("div", {}, field, groups));
   };
 }

@@ -3,13 +3,13 @@
 import { choices, h } from "./dom.js";
 import { fileList } from "./files.js";
 import { count, distinct, number, percent, text } from "./format.js";
-import { badge, card, downloadButton, empty, facts, fold, heading, link, modelLink, quiet, tag, tiles, when } from "./parts.js";
+import { badge, card, downloadButton, empty, facts, fold, heading, link, modelLink, quiet, tag, tiles } from "./parts.js";
 import { provenanceView, readProvenance } from "./provenance.js";
 import { deploymentsCard, retrainingsCard, rolloutCard } from "./releases.js";
 import { MLFLOW, Missing, address, call, escaped, orNull, quoted, searchAll } from "./requests.js";
 import { pairs, readRun, valueKind } from "./runs.js";
 import { byInterest } from "./series.js";
-import { table } from "./table.js";
+import { table, timeColumn } from "./table.js";
 
 const servers = (deployment, version) =>
   deployment.replicas.filter((replica) => version === undefined || replica.version === version).length;
@@ -31,7 +31,7 @@ export function modelsPage() {
           .map((one) => one.name)
           .join(", "),
     },
-    { name: "Changed", get: (model) => model.last_updated_timestamp, show: (model) => when(model.last_updated_timestamp), descends: true },
+    timeColumn("Changed", (model) => model.last_updated_timestamp, { descends: true }),
     { name: "Description", get: (model) => model.description },
   ];
   const none = empty("No model is registered yet. Use Register on the page of a run, or for a trial:", "bonfire model register best NAME");
@@ -133,7 +133,7 @@ function driftCard({ version, drift }) {
 const HISTORY_COLUMNS = [
   { name: "Alias", get: (one) => one.alias },
   { name: "Version", get: (one) => one.version ?? "removed" },
-  { name: "Since", get: (one) => one.time, show: (one) => when(one.time), descends: true },
+  timeColumn("Since", (one) => one.time, { descends: true }),
   { name: "By", get: (one) => one.user },
 ];
 
@@ -185,7 +185,7 @@ export function modelPage(name) {
         name: metrics.length === 1 ? metrics[0] : "Value",
         get: (one) => pairs(one.tags, (value) => (Number.isNaN(Number(value)) ? null : Number(value))).get("bonfire.value"),
       },
-      { name: "Registered", get: (one) => one.creation_timestamp, show: (one) => when(one.creation_timestamp), descends: true },
+      timeColumn("Registered", (one) => one.creation_timestamp, { descends: true }),
       { name: "File", get: () => "", show: (one) => downloadButton("Download", `models/${escaped(name)}/${one.version}`, { class: "small" }) },
     ].filter(Boolean);
     const options = { sort: "-Version", size: 10, key: (one) => one.version, isChosen: (one) => one.version === details.version.version };

@@ -1,7 +1,7 @@
 // The tags and the note of a run or trial, which users may change afterwards.
 
 import { act, choices, h } from "./dom.js";
-import { button, card, facts, fold, quiet } from "./parts.js";
+import { button, card, facts, fold, form, quiet } from "./parts.js";
 import { MLFLOW, Refused, call } from "./requests.js";
 import { readRun } from "./runs.js";
 
@@ -19,26 +19,23 @@ export function notesCard(run) {
   const [note, isOpen] = [run.tags.get(NOTE), run.mayChange && run.state !== "deleted"];
   const tags = [...run.tags].filter(([key]) => !ELSEWHERE.test(key) && key !== "bonfire.pauses");
   const change = (verb, key, value, replaces) => call(`${MLFLOW}/runs/${verb}-tag`, { run_id: run.id, key, value, replaces });
-  const submit = (action) => (event) => {
-    event.preventDefault();
-    act(() => action(event.target));
-  };
-  const addTag = async (form) => {
-    const [, key, value] = /^([^=]*)=?(.*)$/.exec(form.elements.tag.value).map((part) => part.trim());
+  const submit = (action) => (element) => act(() => action(element));
+  const addTag = async (element) => {
+    const [, key, value] = /^([^=]*)=?(.*)$/.exec(element.elements.tag.value).map((part) => part.trim());
     if (isReserved(key)) throw new Error("Tags that begin with bonfire. or mlflow. are reserved. Choose another name.");
     await change("set", key, value);
-    form.reset();
+    element.reset();
   };
-  const saveNote = async (form) => {
+  const saveNote = async (element) => {
     try {
-      await change("set", NOTE, form.elements.note.value.trim(), edited);
+      await change("set", NOTE, element.elements.note.value.trim(), edited);
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
       // The page now shows the other note above the form, so the next try may replace it.
       edited = (await readRun(run.id)).tags.get(NOTE) ?? "";
       throw error;
     }
-    form.closest("details").open = false;
+    element.closest("details").open = false;
   };
   const remove = (key) => button("×", () => act(() => change("delete", key)), { class: "small", "aria-label": `Remove the tag ${key}` });
   const row = ([key, value]) => [key, h("span", { class: "row" }, value || quiet("empty"), isOpen && !isReserved(key) && remove(key))];
@@ -47,10 +44,8 @@ export function notesCard(run) {
   edited = isEditing ? (edited ?? note ?? "") : null;
   const noteField = h("textarea", { name: "note", rows: 4, maxlength: NOTE_MAX, "aria-label": "Note" }, edited);
   const forms = [
-    h("form", { class: "filter", onsubmit: submit(addTag) }, tagField, h("button", {}, "Add tag")),
-    fold("note", note ? "Edit the note" : "Add a note", () =>
-      h("form", { class: "entry", onsubmit: submit(saveNote) }, noteField, h("button", {}, "Save note")),
-    ),
+    form(tagField, "Add tag", submit(addTag)),
+    fold("note", note ? "Edit the note" : "Add a note", () => form(noteField, "Save note", submit(saveNote), { class: "entry" })),
   ];
   if (!isOpen && !note && tags.length === 0) return null;
   return card("Tags and note", [note && h("p", { class: "written" }, note), tags.length > 0 && facts(tags.map(row)), isOpen && forms]);

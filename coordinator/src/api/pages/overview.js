@@ -30,7 +30,7 @@ import { whyDown } from "./releases.js";
 import { call, escaped, orNull } from "./requests.js";
 import { RUN_COLUMNS, commandColumns, readRuns, valueKind } from "./runs.js";
 import { byInterest } from "./series.js";
-import { grid, table } from "./table.js";
+import { grid, table, timeColumn } from "./table.js";
 
 const DAY_MS = 86_400_000;
 /** Drift changes slowly, so it is only read again after this time. */
@@ -55,7 +55,7 @@ function sweepColumns(sweeps, curves) {
     curves && { name: "Best curve", get: () => "", show: (sweep) => bestCurve(sweep, curves) },
     { name: "Best trial", get: (sweep) => sweep.best?.trial, show: (sweep) => sweep.best && trialLink(sweep.best.trial) },
     !curves && { name: "Experiment", get: (sweep) => sweep.experiment },
-    { name: "Started", get: (sweep) => sweep.started, show: (sweep) => when(sweep.started), descends: true },
+    timeColumn("Started", (sweep) => sweep.started, { descends: true }),
     { name: "Duration", class: "number", get: (sweep) => sweep.seconds, show: (sweep) => duration(sweep.seconds), descends: true },
   ].filter(Boolean);
 }

@@ -1,6 +1,6 @@
 // The parts from which all pages are made. README.md has their rules.
 
-import { act, choices, h, reload } from "./dom.js";
+import { act, choices, h, isGiven } from "./dom.js";
 import { age, plain } from "./format.js";
 import { download, escaped } from "./requests.js";
 
@@ -74,8 +74,6 @@ export function bar(share, label) {
   return h("span", { class: "bar", role: "meter", "aria-label": label, "aria-valuenow": value, style: { "--share": `${value}%` } });
 }
 
-const isGiven = (value) => value !== undefined && value !== null && value !== false && value !== "";
-
 /** Names and values in two columns. Those without a value are left out. */
 export function facts(pairs) {
   const row = ([name, value]) => h("div", { key: name }, h("dt", {}, name), h("dd", {}, value));
@@ -91,10 +89,7 @@ export function tiles(entries) {
 
 /** A labelled list. The chosen option is stored in the address as `name`. */
 export function select(label, name, options, chosen) {
-  const onchange = (event) => {
-    choices.set({ [name]: event.target.value });
-    reload();
-  };
+  const onchange = (event) => choices.setAndReload({ [name]: event.target.value });
   const list = h(
     "select",
     { onchange, value: chosen },
@@ -108,16 +103,24 @@ export const checkbox = (label, checked, onchange) => h("label", {}, h("input", 
 /** A setting that is on or off, stored in the address as `name`. */
 export function toggle(label, name, alsoChanged = {}) {
   const isOn = choices.get(name) === "1";
-  return checkbox(label, isOn, () => {
-    choices.set({ [name]: !isOn && "1", ...alsoChanged });
-    reload();
-  });
+  return checkbox(label, isOn, () => choices.setAndReload({ [name]: !isOn && "1", ...alsoChanged }));
 }
+
+/** Fields and a button. `submit` gets the element of the form. */
+export function form(fields, label, submit, attributes) {
+  const onsubmit = (event) => {
+    event.preventDefault();
+    submit(event.target);
+  };
+  return h("form", { class: "filter", onsubmit, ...attributes }, fields, h("button", {}, label));
+}
+
+export const searchBox = (label, attributes) => h("input", { type: "search", "aria-label": label, placeholder: label, ...attributes });
 
 /** A field whose text is stored in the address as `name`. */
 export function searchField(label, name, alsoChanged = {}) {
   const oninput = (event) => choices.set({ [name]: event.target.value, ...alsoChanged });
-  return h("input", { type: "search", "aria-label": label, placeholder: label, value: choices.get(name, ""), oninput });
+  return searchBox(label, { value: choices.get(name, ""), oninput });
 }
 
 /** A part that is folded until it is opened. `content` is only called then. */

@@ -2,10 +2,10 @@
 
 import { choices } from "./dom.js";
 import { distinct, duration } from "./format.js";
-import { card, empty, heading, select, sweepLink, tiles, trialLink, when } from "./parts.js";
+import { card, empty, heading, select, sweepLink, tiles, trialLink } from "./parts.js";
 import { call } from "./requests.js";
 import { commandColumns } from "./runs.js";
-import { table } from "./table.js";
+import { table, timeColumn } from "./table.js";
 
 /** No token can have these names. */
 const [EVERYBODY, FLEET] = ["all users", "the fleet"];
@@ -37,7 +37,7 @@ const WAITING = [
   USER,
   GPUS,
   PRIORITY,
-  { name: "Submitted", class: "minor", get: (one) => one.submitted, show: (one) => when(one.submitted) },
+  timeColumn("Submitted", (one) => one.submitted, { class: "minor" }),
   { name: "Reason", class: "prose", get: (one) => one.reason + (one.kept.length > 0 ? `; kept for it: ${one.kept.join(", ")}` : "") },
 ];
 

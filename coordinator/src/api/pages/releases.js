@@ -2,8 +2,8 @@
 
 import { h } from "./dom.js";
 import { count, number, percent } from "./format.js";
-import { badge, card, facts, modelLink, reasonView, sweepLink, tiles, when } from "./parts.js";
-import { grid, table } from "./table.js";
+import { badge, card, facts, modelLink, reasonView, sweepLink, tiles } from "./parts.js";
+import { grid, table, timeColumn } from "./table.js";
 
 /** Why a deployment lacks a server, as far as the coordinator knows. `sweeps`: rows that include the one of its servers. */
 export const whyDown = ({ status, sweep }, sweeps) =>
@@ -23,7 +23,7 @@ export function deploymentsCard(deployments, sweeps) {
 }
 
 const EVENT_COLUMNS = [
-  { name: "Time", get: (one) => one.time, show: (one) => when(one.time) },
+  timeColumn("Time", (one) => one.time),
   { name: "Event", class: "prose fill", get: (one) => one.what },
   { name: "By", get: (one) => one.by },
 ];
@@ -57,7 +57,7 @@ function comparisonOf({ comparison, data, served, not_compared }) {
 
 const RETRAINING_COLUMNS = [
   { name: "Deployment", class: "name", get: (one) => one.deployment },
-  { name: "Started", get: (one) => one.started, show: (one) => when(one.started), descends: true },
+  timeColumn("Started", (one) => one.started, { descends: true }),
   { name: "Cause", get: (one) => one.cause },
   { name: "Data", get: (one) => one.data && `${one.data.dataset.replace(/(@.{12}).*/, "$1")}, ${count(one.data.rows, "row")}` },
   { name: "Sweep", get: (one) => one.sweep, show: (one) => one.sweep && sweepLink(one.sweep) },

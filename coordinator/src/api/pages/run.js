@@ -6,7 +6,7 @@ import { fileCards, fileList } from "./files.js";
 import { count, distinct, number } from "./format.js";
 import { metricsView, resourcesView } from "./metrics.js";
 import { notesCard } from "./notes.js";
-import { badge, button, card, experimentLink, facts, fold, heading, link, modelLink, problem, quiet, tag, trialLink, when } from "./parts.js";
+import { badge, button, card, experimentLink, facts, fold, form, heading, link, modelLink, problem, quiet, tag, trialLink, when } from "./parts.js";
 import { MLFLOW, address, call, escaped, orNull, searchAll } from "./requests.js";
 import { RUN_COLUMNS, childrenFilter, curvesOf, keyColumn, pairs, readRun, readRuns, runDuration, runState } from "./runs.js";
 import { byInterest } from "./series.js";
@@ -63,10 +63,7 @@ async function register(run, model, name) {
 }
 
 function modelView(model, { run, versions }) {
-  const onsubmit = (event) => {
-    event.preventDefault();
-    act(() => register(run, model, event.target.elements.model.value.trim()));
-  };
+  const submit = ({ elements }) => act(() => register(run, model, elements.model.value.trim()));
   const field = h("input", { name: "model", required: true, value: model.name, "aria-label": `Registered name for ${model.name}` });
   // The values are in the order of their steps, so the last one of each metric and dataset remains.
   const values = new Map(
@@ -81,7 +78,7 @@ function modelView(model, { run, versions }) {
     facts([...values]),
     h("div", { role: "status" }, facts([["Registered as", registered.length > 0 && registered]])),
     model.files?.length > 0 && fold(model.source, count(model.files.length, "file"), () => fileList(model.source, model.files)),
-    maySubmit() && h("form", { class: "filter", onsubmit }, field, h("button", {}, "Register")),
+    maySubmit() && form(field, "Register", submit),
   );
 }
 

@@ -1,12 +1,13 @@
 // Runs as the pages use them: reading them, and their columns in tables. Trials are runs, too.
 
-import { choices, h, reload } from "./dom.js";
+import { choices, h } from "./dom.js";
 import { distinct, duration, number, parameter } from "./format.js";
 import { readCurves } from "./metrics.js";
-import { badge, link, quiet, swatch, trialPath, when } from "./parts.js";
+import { badge, link, quiet, swatch, trialPath } from "./parts.js";
 import { withProvenance } from "./provenance.js";
 import { address, call, escaped, orNull } from "./requests.js";
 import { colour, likelyGoal } from "./series.js";
+import { timeColumn } from "./table.js";
 
 /** Maximum number of runs that can be ticked. */
 export const CHOSEN_MAX = 24;
@@ -84,10 +85,10 @@ export function curveReader() {
 /** The IDs of the ticked runs. Older links name trials. */
 export const chosenIds = () => [...new Set([...choices.all("trial").map(runId), ...choices.all("run")])].slice(0, CHOSEN_MAX);
 
-export function choose(ids) {
-  choices.set({ run: [...new Set(ids)].slice(0, CHOSEN_MAX), trial: null });
-  reload();
-}
+export const choose = (ids) => choices.setAndReload({ run: distinct(ids).slice(0, CHOSEN_MAX), trial: null });
+
+/** Changes which runs a list shows. */
+export const search = (changes) => choices.setAndReload({ page: null, ...changes });
 
 /** A column of tick boxes for rows with `id` and `name`. With `rows`, its header ticks the first of them, or clears all ticks. */
 export function tickColumn(rows) {
@@ -126,14 +127,7 @@ export function runName(run, plotted = []) {
 export const RUN_COLUMNS = {
   name: { id: "run_name", name: "Run", class: "name", get: (run) => run.name, show: (run) => runName(run) },
   state: { id: "state", name: "State", get: (run) => run.state, show: runState },
-  started: {
-    id: "start_time",
-    name: "Started",
-    class: "minor",
-    get: (run) => run.started,
-    show: (run) => when(run.started),
-    descends: true,
-  },
+  started: timeColumn("Started", (run) => run.started, { id: "start_time", class: "minor", descends: true }),
   duration: {
     id: "duration",
     name: "Duration",

@@ -2,9 +2,12 @@
 
 import { choices, h } from "./dom.js";
 import { byName, number, text } from "./format.js";
-import { button, empty, searchField } from "./parts.js";
+import { button, empty, searchField, when } from "./parts.js";
 
 export const PAGE_ROWS = 100;
+
+/** A column that says how long ago something was. */
+export const timeColumn = (name, get, more) => ({ name, get, show: (row) => when(get(row)), ...more });
 
 /** The digits after the decimal point, with that point and an exponent. */
 const fraction = (value) => number(value).replace(/^-?\d+|^[^\d]+$/, "");

@@ -32,7 +32,7 @@ import { call, escaped, orNull } from "./requests.js";
 import { childrenCard, compareLink, deletionNote, readRelated, relatedCards } from "./run.js";
 import { readRun, runId } from "./runs.js";
 import { isSystem, stem } from "./series.js";
-import { table } from "./table.js";
+import { table, timeColumn } from "./table.js";
 
 /** The page opens with so many lines from the end of each attempt. */
 const LINES_SHOWN = 50_000;
@@ -46,7 +46,7 @@ const CHECKPOINT_COLUMNS = [
   { name: "Epoch", get: (one) => one.epoch },
   { name: "Value", get: (one) => one.value },
   { name: "Size", class: "number", get: (one) => one.bytes, show: (one) => bytes(one.bytes) },
-  { name: "Saved", get: (one) => one.written, show: (one) => when(one.written) },
+  timeColumn("Saved", (one) => one.written),
   { name: "File", get: () => "", show: (one) => one.manifest && weightsButton("Download", one.checkpoint, { class: "small" }) },
 ];
 
@@ -63,8 +63,8 @@ const ATTEMPT_COLUMNS = [
   { name: "Worker", get: (one) => one.worker },
   { name: "GPUs", get: (one) => one.gpus?.map((gpu) => (gpu.worker === one.worker ? gpu.device : `${gpu.worker} ${gpu.device}`)).join(", ") },
   { name: "From step", get: (one) => one.from_step },
-  { name: "Started", get: (one) => one.started, show: (one) => when(one.started) },
-  { name: "Ended", get: (one) => one.ended, show: (one) => when(one.ended) },
+  timeColumn("Started", (one) => one.started),
+  timeColumn("Ended", (one) => one.ended),
   { name: "Reason", class: "prose", get: endOf, show: (one) => endOf(one) && h("span", { title: plain(endOf(one)) }, plain(endOf(one)).split("\n")[0]) },
 ];
 
