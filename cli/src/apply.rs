@@ -90,10 +90,7 @@ fn broken_rules_of_deployment(path: &Path, spec: &DeploymentSpec) -> Vec<BrokenR
 
 /// Creates or updates what a file describes.
 pub async fn apply(global: &Global, args: &Apply) -> Outcome {
-    let spec = SpecArgs {
-        spec: args.file.clone(),
-        overrides: Vec::new(),
-    };
+    let spec = SpecArgs::of(&args.file);
     let path = spec.path();
     match File::read(&spec)? {
         File::Dataset(file) => {

@@ -224,6 +224,14 @@ impl Link {
         self.local.0.as_ref()
     }
 
+    /// The data directory, unless the fleet was named by its address.
+    fn directory(&self) -> Option<&Path> {
+        match &self.location {
+            Location::Remote { .. } => None,
+            Location::Directory(data) => Some(data),
+        }
+    }
+
     /// Lets other commands use the coordinator in this process, if there is one. This command
     /// should then run until it is stopped.
     pub fn share(&self) {
@@ -251,18 +259,12 @@ impl Link {
     /// Reserves the data directory for workers of this command. `None`: another command has workers
     /// there.
     pub fn reserve_workers(&self) -> Option<Workers> {
-        match &self.location {
-            Location::Remote { .. } => None,
-            Location::Directory(data) => Workers::reserve(data),
-        }
+        Workers::reserve(self.directory()?)
     }
 
     /// Shows other commands that this one runs a sweep, until the result is dropped.
     pub fn lock_sweep(&self, sweep: &str) -> Option<SweepLock> {
-        match &self.location {
-            Location::Remote { .. } => None,
-            Location::Directory(data) => SweepLock::new(data, sweep),
-        }
+        SweepLock::new(self.directory()?, sweep)
     }
 
     /// Whether a command such as `run` currently runs a sweep of this data directory.

@@ -17,12 +17,13 @@ use bonfire_client::dataset::{
 };
 use bonfire_client::{Error, documents, text};
 use bonfire_data::{ImportOptions, changes};
-use bonfire_domain::dataset::{Column, DatasetManifest};
+use bonfire_domain::dataset::{Column, DatasetManifest, total_bytes};
 use bonfire_domain::view::DatasetDocument;
 use bonfire_sources::checks::{CheckResult, Otherwise};
 use bonfire_sources::consent::{self, Consent, Update};
 use bonfire_sources::remote::{self, Remote};
 use bonfire_sources::{DatasetSource, ingest, parse_types};
+use itertools::Itertools;
 use serde_json::json;
 
 use crate::args::{AddFiles, DatasetCommand, Global, UpdateDataset};
@@ -30,7 +31,7 @@ use crate::connect::signals::{Signals, stop_token};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
 use crate::output::table::{self, Left, Right};
-use crate::output::{REPORTER, note, print_result, say_whole};
+use crate::output::{REPORTER, note, print_list, print_result, say_whole};
 
 /// Maximum number of changes that are shown.
 const CHANGES_MAX: usize = 20;
@@ -286,13 +287,7 @@ async fn list(global: &Global, by: &crate::args::ByUser) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let mut rows: Vec<DatasetDocument> = documents::get(&link.fleet, documents::DATASETS).await?;
     rows.retain(|row| by.selects(row.owner.as_deref()));
-    print_result(&rows, || {
-        if rows.is_empty() {
-            "no datasets yet".to_owned()
-        } else {
-            table::datasets(&rows)
-        }
-    })
+    print_list(&rows, "no datasets yet", || table::datasets(&rows))
 }
 
 async fn show(global: &Global, name: &str) -> Outcome {
@@ -324,18 +319,14 @@ async fn show(global: &Global, name: &str) -> Outcome {
 }
 
 fn describe(document: &DatasetDocument, checks: &[CheckResult]) -> String {
-    let newest: Vec<&str> = document
+    let newest = document
         .versions
         .iter()
         .rev()
         .take(VERSIONS_MAX)
         .map(|v| v.get(..12).unwrap_or(v))
-        .collect();
-    let versions = format!(
-        "{}, newest first: {}",
-        document.versions.len(),
-        newest.join(" ")
-    );
+        .join(" ");
+    let versions = format!("{}, newest first: {newest}", document.versions.len());
 
     let (count, bytes) = document
         .tree
@@ -363,10 +354,7 @@ fn describe(document: &DatasetDocument, checks: &[CheckResult]) -> String {
         return table::facts(&facts);
     }
 
-    let top = |c: &Column| {
-        let top: Vec<&str> = c.top.iter().take(3).map(|(v, _)| v.as_str()).collect();
-        text::cut(&top.join(" "), 16)
-    };
+    let top = |c: &Column| text::cut(&c.top.iter().take(3).map(|(v, _)| v).join(" "), 16);
     let mut out = format!(
         "{}\n{}",
         table::facts(&facts),
@@ -417,7 +405,7 @@ async fn verify(global: &Global, name: &str) -> Outcome {
 
     let (files, bytes) = match &manifest.tree {
         Some(tree) => (tree.files, tree.bytes),
-        None => (manifest.files.len() as u64, files::total_bytes(&manifest)),
+        None => (manifest.files.len() as u64, total_bytes(&manifest.files)),
     };
     let version = manifest.version.hex();
     print_result(

@@ -21,7 +21,7 @@ use crate::connect::local::Owner;
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::table::{self, Left, Right};
-use crate::output::{note, print_result, warn_always};
+use crate::output::{note, print_list, print_result, warn_always};
 
 pub use self::needs::prepare_for;
 pub use self::retrain::sweep_file;
@@ -214,19 +214,16 @@ async fn list(api: &Api) -> Outcome {
     let servers = |row: &DeploymentDocument| {
         format!("{} of {}", row.replicas.len(), row.deployment.spec.replicas)
     };
-    print_result(&rows, || {
-        if rows.is_empty() {
-            "no deployments yet; create one with: bonfire apply FILE".to_owned()
-        } else {
-            table::of(
-                &rows,
-                &[
-                    ("deployment", Left, &|row| row.deployment.name.clone()),
-                    ("model", Left, &|row| row.deployment.spec.model.clone()),
-                    ("servers", Left, &servers),
-                ],
-            )
-        }
+    let if_empty = "no deployments yet; create one with: bonfire apply FILE";
+    print_list(&rows, if_empty, || {
+        table::of(
+            &rows,
+            &[
+                ("deployment", Left, &|row| row.deployment.name.clone()),
+                ("model", Left, &|row| row.deployment.spec.model.clone()),
+                ("servers", Left, &servers),
+            ],
+        )
     })
 }
 

@@ -73,6 +73,19 @@ pub fn print_result(document: &impl Serialize, text: impl FnOnce() -> String) ->
     Ok(Exit::Done)
 }
 
+/// Like [`print_result`], for a list. The text of an empty one is `if_empty`.
+pub fn print_list(
+    rows: &[impl Serialize],
+    if_empty: &str,
+    text: impl FnOnce() -> String,
+) -> Outcome {
+    if rows.is_empty() {
+        print_result(&rows, || if_empty.to_owned())
+    } else {
+        print_result(&rows, text)
+    }
+}
+
 /// Prints a result to stdout. A closed pipe (`| head`) is no error; others are reported at the end.
 pub fn print(text: &str) {
     if is_json_lines() {

@@ -45,7 +45,9 @@ use crate::args::{Cancel, Global, ListSweeps, LocalArgs, SortSweeps, SweepComman
 use crate::connect::{IfMissing, Link, RESTART};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept, rank, summary, test_metrics};
-use crate::output::{confirmation, hint, is_json, json, note, print, print_result, table, usage};
+use crate::output::{
+    confirmation, hint, is_json, json, note, print, print_list, print_result, table, usage,
+};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 
 /// Maximum number of trials in `sweep show`.
@@ -134,17 +136,13 @@ pub async fn optimism(link: &Link, document: &SweepDocument) -> Option<String> {
 async fn list(global: &Global, args: &ListSweeps) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let mut rows = documents::sweeps(&link.fleet).await?;
-    let is_empty = rows.is_empty();
+    let if_empty = if rows.is_empty() {
+        "no sweeps yet"
+    } else {
+        "no sweep matches"
+    };
     filter_and_sort(&mut rows, args);
-    print_result(&rows, || {
-        if is_empty {
-            "no sweeps yet".to_owned()
-        } else if rows.is_empty() {
-            "no sweep matches".to_owned()
-        } else {
-            table::sweeps(&rows)
-        }
-    })
+    print_list(&rows, if_empty, || table::sweeps(&rows))
 }
 
 /// Filters and sorts sweeps.
@@ -244,22 +242,16 @@ async fn show(global: &Global, selector: &str) -> Outcome {
         }
     }
 
-    if let Some(confirmation) = confirmation::describe(&document) {
-        print(&format!("\n{confirmation}"));
-    }
-    if let Some(lost) = not_kept(&document) {
-        print(&format!("\n{lost}"));
-    }
-    if let Some(hint) = optimism(&link, &document).await {
-        print(&format!("\n{hint}"));
-    }
-
-    if let Some(hint) = unfinished::hint(&document, link.flags()) {
-        print(&format!("\n{hint}"));
-    }
-    if let Some(hint) = idle_gpus(&link, &document.sweep).await {
-        print(&format!("\n{hint}"));
-    }
+    let print_paragraph = |text: Option<String>| {
+        if let Some(text) = text {
+            print(&format!("\n{text}"));
+        }
+    };
+    print_paragraph(confirmation::describe(&document));
+    print_paragraph(not_kept(&document));
+    print_paragraph(optimism(&link, &document).await);
+    print_paragraph(unfinished::hint(&document, link.flags()));
+    print_paragraph(idle_gpus(&link, &document.sweep).await);
 
     if document.trials.len() > trials.len() {
         note(&format!(

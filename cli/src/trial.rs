@@ -24,7 +24,7 @@ use crate::args::{ForkTrial, Global, Metrics, ResumeTrial, TrialCommand};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::table::{self, LongTable};
-use crate::output::{is_json, json, note, print, print_result, write};
+use crate::output::{is_json, json, note, print, print_list, print_result, write};
 use crate::sweep::foreground::{Foreground, Interrupt};
 use crate::sweep::{self, learning_rate, logs, plot};
 
@@ -57,12 +57,8 @@ pub async fn run(global: &Global, command: &TrialCommand) -> Outcome {
 async fn list(global: &Global, selector: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::sweep(&link.fleet, selector).await?;
-    print_result(&document.trials, || {
-        if document.trials.is_empty() {
-            "no trials yet".to_owned()
-        } else {
-            table::trials(&document.trials, &table::metrics(&document))
-        }
+    print_list(&document.trials, "no trials yet", || {
+        table::trials(&document.trials, &table::metrics(&document))
     })
 }
 

@@ -21,6 +21,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bonfire_domain::Digest;
+use bonfire_domain::text::root_cause;
 use bytes::{Bytes, BytesMut};
 use http::{Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::combinators::BoxBody;
@@ -35,7 +36,7 @@ use tokio_util::io::ReaderStream;
 use self::direct_upload::UploadOutcome;
 use self::retry::Retries;
 use self::signed::{PROBLEM_CHARS_MAX, PROBLEM_HEADER, STORE_HEADER, SignedClient, SignedError};
-use crate::client::{ClientError, root_cause};
+use crate::client::ClientError;
 use crate::tls::{Connector, base_url};
 use crate::{Token, WireError};
 

@@ -25,6 +25,7 @@ use bonfire_engine::HAS_GPU;
 use bonfire_runtime::machine::host_name;
 use bonfire_runtime::machine::slurm::SlurmJob;
 use bonfire_runtime::protocol::frames::LocalGpu;
+use itertools::Itertools;
 use probe::Probe;
 
 pub use claims::GpuClaims;
@@ -340,8 +341,7 @@ fn configured(all: &[Gpu], names: &[String]) -> Result<Vec<Gpu>, String> {
         // The driver does not report the UUID of a lost GPU, so an unknown UUID may name that GPU.
         let was_lost = name.contains('-') && all.iter().any(|gpu| gpu.was_lost);
         if matching.is_empty() && has_driver && !name.starts_with("gpu:") && !was_lost {
-            let devices: Vec<&str> = all.iter().map(|gpu| gpu.device.as_str()).collect();
-            let devices = devices.join(", ");
+            let devices = all.iter().map(|gpu| &gpu.device).join(", ");
             return Err(format!(
                 "gpus: this machine has no GPU {name}; it has {devices}"
             ));
@@ -375,9 +375,8 @@ pub fn labels(gpus: &[Gpu]) -> BTreeMap<String, String> {
     );
 
     let mut add = |key: &str, value: &dyn Fn(&Gpu) -> Option<String>| {
-        let mut values: Vec<String> = gpus.iter().filter_map(value).collect();
-        values.sort(); // for `dedup`: with MIG, equal names need not be adjacent
-        values.dedup();
+        // Sorted for `dedup`: with MIG, equal names need not be adjacent.
+        let values: Vec<String> = gpus.iter().filter_map(value).sorted().dedup().collect();
         if !values.is_empty() {
             labels.insert(key.to_owned(), values.join(", "));
         }

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use bonfire_client::Error;
 use bonfire_client::dataset::name;
 use bonfire_domain::spec::{BrokenRule, Reading};
 use bonfire_sources::remote::{self, Remote};
 use bonfire_sources::{Check, DatasetSource, QUARANTINE_MAX};
 use serde::{Deserialize, Serialize};
+
+use crate::output::errors::with_hint;
 
 /// `kind: dataset`. The table of its fields in `crates/spec` says what they mean.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -72,11 +73,11 @@ impl DatasetFile {
                 "source.incremental" if self.incremental => "incremental",
                 path => path,
             };
-            let rule = BrokenRule::at(path, message(failure));
+            let rule = BrokenRule::at(path, with_hint(failure));
             broken.push(rule.caused_by(&[path, "source.url", "source.command"]));
         }
         if is_cursor_allowed && let Err(failure) = source.check_key() {
-            let rule = BrokenRule::at("source.cursor", message(failure));
+            let rule = BrokenRule::at("source.cursor", with_hint(failure));
             broken.push(rule.caused_by(&["source.cursor", "key"]));
         }
         for (index, check) in self.checks.iter().enumerate() {
@@ -101,12 +102,5 @@ impl DatasetFile {
         self.quarantine_max.get_or_insert(QUARANTINE_MAX);
         self.evolve.get_or_insert(true);
         self
-    }
-}
-
-fn message(failure: Error) -> String {
-    match failure.hint {
-        Some(hint) => format!("{}; {hint}", failure.text),
-        None => failure.text,
     }
 }

@@ -14,7 +14,7 @@ pub enum FleetCommand {
     #[command(after_help = "Example:\n  bonfire fleet leave third:7400")]
     Leave {
         /// Address of the coordinator, as in --join
-        #[arg(value_parser = super::serve::parse_address)]
+        #[arg(value_parser = bonfire_coordinator::parse_join_address)]
         address: String,
     },
     /// Export the CA certificate of an encrypted fleet, for browsers and other clients

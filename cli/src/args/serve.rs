@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use bonfire_coordinator::parse_join_address;
 use bonfire_worker::Gpus;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -63,7 +64,7 @@ pub struct Coordinator {
     #[arg(long)]
     pub insecure: bool,
     /// All coordinators of the fleet, including this one: HOST:PORT,HOST:PORT,HOST:PORT
-    #[arg(long, value_name = "ADDRESSES", value_delimiter = ',', value_parser = parse_address)]
+    #[arg(long, value_name = "ADDRESSES", value_delimiter = ',', value_parser = parse_join_address)]
     pub join: Vec<String>,
     /// With --join, after the loss of most coordinators or after a restore: continue the fleet from
     /// this data directory alone. Use this flag only once. It is refused while a majority runs
@@ -78,10 +79,6 @@ pub struct Coordinator {
     /// MLFLOW_TRACKING_TOKEN, or MLFLOW_TRACKING_USERNAME and MLFLOW_TRACKING_PASSWORD
     #[arg(long, value_name = "URL", value_parser = bonfire_coordinator::parse_mlflow_address)]
     pub mlflow: Option<String>,
-}
-
-pub(super) fn parse_address(text: &str) -> Result<String, String> {
-    bonfire_coordinator::parse_join_address(text)
 }
 
 fn parse_listen(text: &str) -> Result<(IpAddr, Option<u16>), String> {

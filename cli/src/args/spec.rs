@@ -20,6 +20,14 @@ pub struct SpecArgs {
 }
 
 impl SpecArgs {
+    /// The file as it is, without overrides.
+    pub fn of(spec: impl Into<PathBuf>) -> SpecArgs {
+        SpecArgs {
+            spec: spec.into(),
+            overrides: Vec::new(),
+        }
+    }
+
     pub fn is_stdin(&self) -> bool {
         self.spec.as_os_str() == "-"
     }

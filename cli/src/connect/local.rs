@@ -96,6 +96,12 @@ fn has_local_workers(data: &Path) -> Option<bool> {
     path.exists().then(|| Lock::EXCLUSIVE.is_blocked(&path))
 }
 
+/// The folders of the workers that commands have started in this data directory.
+fn worker_folders(data: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = std::fs::read_dir(data.join(WORKERS)).into_iter().flatten();
+    entries.flatten().map(|entry| entry.path())
+}
+
 /// Whether a data directory belongs to a fleet, or a command has workers there.
 pub fn has_workers(data: &Path) -> bool {
     Owner::of(data) == Owner::Fleet || has_local_workers(data) == Some(true)
@@ -174,12 +180,8 @@ impl LocalCoordinator {
         if config.workers_gone {
             // This command may start fewer workers than the last one, so not every folder gets a
             // successor.
-            let folders = std::fs::read_dir(data.join(WORKERS))
-                .into_iter()
-                .flatten()
-                .flatten();
-            config.ended_workers = folders
-                .filter_map(|folder| bonfire_worker::worker_without_leftovers(&folder.path()))
+            config.ended_workers = worker_folders(data)
+                .filter_map(|folder| bonfire_worker::worker_without_leftovers(&folder))
                 .collect();
         }
         LocalCoordinator::start_for_command(config).await
@@ -429,7 +431,7 @@ pub async fn worker_failure(workers: &mut Option<Workers>) -> Error {
 /// Deletes cached files of local workers that are not running, since the coordinator has the
 /// originals. Errors are ignored.
 fn remove_worker_caches(data: &Path) {
-    for (folder, _lock) in idle_folders(&data.join(WORKERS)) {
+    for (folder, _lock) in worker_folders(data).filter_map(lock_if_idle) {
         // The lock file stays, because it identifies the worker.
         let _ = bonfire_launch::files::remove_all(&folder.join("cache"));
         bonfire_worker::tidy_folder(&folder);
@@ -438,15 +440,9 @@ fn remove_worker_caches(data: &Path) {
 
 /// Deletes what local workers that are not running still have of a deleted sweep.
 pub fn remove_outputs(data: &Path, sweep: &str) {
-    for (folder, _lock) in idle_folders(&data.join(WORKERS)) {
+    for (folder, _lock) in worker_folders(data).filter_map(lock_if_idle) {
         bonfire_worker::delete_outputs_of_sweep(&folder, sweep);
     }
-}
-
-/// The data folders in `parent` in which no worker runs, each with its lock.
-fn idle_folders(parent: &Path) -> impl Iterator<Item = (PathBuf, File)> + use<> {
-    let folders = std::fs::read_dir(parent).into_iter().flatten().flatten();
-    folders.filter_map(|entry| lock_if_idle(entry.path()))
 }
 
 fn lock_if_idle(folder: PathBuf) -> Option<(PathBuf, File)> {

@@ -107,10 +107,7 @@ impl Link {
     }
 
     fn pool_link(&self, sweep: &str) -> Option<PathBuf> {
-        match &self.location {
-            Location::Remote { .. } => None,
-            Location::Directory(data) => Some(data.join(SWEEP_POOLS).join(sweep)),
-        }
+        Some(self.directory()?.join(SWEEP_POOLS).join(sweep))
     }
 }
 

@@ -4,6 +4,7 @@ use bonfire_client::dataset::feature::{self, Outdated, StoredView, View};
 use bonfire_client::dataset::manifest_of;
 use bonfire_client::{Error, documents, text};
 use bonfire_proto::bodies::FeatureQuery;
+use itertools::Itertools;
 use serde_json::{Value, json};
 
 use super::{diff, remove};
@@ -14,11 +15,6 @@ use crate::output::errors::Outcome;
 use crate::output::table::{self, Left};
 use crate::output::{print_result, warn_always};
 
-/// Creates or changes a view, and computes it.
-pub async fn apply(link: &Link, view: &View) -> Outcome {
-    refresh(link, view).await
-}
-
 /// Computes a view again if one of its datasets has a newer version.
 pub async fn update(link: &Link, name: &str, stored: &Value) -> Outcome {
     let stored = feature::read(name, stored)?;
@@ -28,10 +24,11 @@ pub async fn update(link: &Link, name: &str, stored: &Value) -> Outcome {
     for dataset in changed.filter(|dataset| !stored.from.contains_key(*dataset)) {
         feature::update_readers(link, dataset).await?;
     }
-    refresh(link, &stored.view).await
+    apply(link, &stored.view).await
 }
 
-async fn refresh(link: &Link, view: &View) -> Outcome {
+/// Creates or changes a view, and computes it.
+pub async fn apply(link: &Link, view: &View) -> Outcome {
     let _signals = Signals::watch()?;
     let dataset = feature::bring_up_to_date(link, view).await?;
     let name = &view.name;
@@ -66,8 +63,7 @@ pub async fn run(global: &Global, command: &FeatureCommand) -> Outcome {
                     "up to date".to_owned()
                 }
             };
-            let from =
-                |stored: &StoredView| stored.from.keys().cloned().collect::<Vec<_>>().join(", ");
+            let from = |stored: &StoredView| stored.from.keys().join(", ");
             print_result(&documents, || {
                 table::of(
                     all.values(),
@@ -153,7 +149,7 @@ async fn warn_of_outdated(link: &Link, only: Option<&str>) -> Result<Outdated, E
     let outdated = feature::outdated(link, &feature::all(&link.api()).await?).await?;
     for (view, datasets) in &outdated {
         if only.is_none_or(|only| only == view) {
-            let datasets = datasets.iter().cloned().collect::<Vec<_>>().join(", ");
+            let datasets = datasets.iter().join(", ");
             warn_always(&format!(
                 "{view} is out of date, because the rows of {datasets} have changed; to compute it again: bonfire dataset update {view}"
             ));

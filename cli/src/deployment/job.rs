@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::api_path;
 use crate::model;
-use crate::output::errors::{Exit, Outcome};
+use crate::output::errors::{Exit, Outcome, with_hint};
 use crate::output::{REPORTER, note};
 
 /// A job that fails this often while the coordinator and its store answer ends the retraining.
@@ -59,10 +59,7 @@ pub async fn run(name: &str, number: u32) -> Outcome {
             Err(failure) => {
                 note(&failure.to_string());
                 failures += 1;
-                (failures >= FAILURES_MAX).then(|| match failure.hint {
-                    Some(hint) => JobResult::Failed(format!("{}; {hint}", failure.text)),
-                    None => JobResult::Failed(failure.text),
-                })
+                (failures >= FAILURES_MAX).then(|| JobResult::Failed(with_hint(failure)))
             }
         };
 

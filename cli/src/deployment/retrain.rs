@@ -44,12 +44,7 @@ pub async fn prepare(
     let Some((mut file, dataset)) = sweep_file(path, deployment)? else {
         return Ok(None);
     };
-    if file
-        .spec
-        .program
-        .iter()
-        .any(|program| program.here.is_some())
-    {
+    if file.spec.runs_in_place() {
         return Err(Error::invalid("a retraining cannot run in your folder")
             .hint("remove workdir: here from its spec"));
     }
@@ -75,10 +70,7 @@ pub fn sweep_file(
     let Some(on_drift) = deployment.on_drift() else {
         return Ok(None);
     };
-    let file = spec::read(&SpecArgs {
-        spec: path.with_file_name(&on_drift.run),
-        overrides: Vec::new(),
-    })?;
+    let file = spec::read(&SpecArgs::of(path.with_file_name(&on_drift.run)))?;
     let dataset = file.dataset_name().ok_or_else(|| {
         Error::invalid("the spec has no dataset to train on").context(file.path.display())
     })?;

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use bonfire_client::{Error, text};
 use bonfire_worker::{CheckReport, GpuReport, Gpus, ModelReport, SpeedReport, check_gpus};
+use itertools::Itertools;
 
 use crate::connect::signals::Signals;
 use crate::output::errors::{Exit, Outcome};
@@ -26,11 +27,7 @@ pub async fn check(gpus: &Gpus, with_speed: bool) -> Outcome {
         () = signals.next() => return Err(Error::failed("the check was interrupted")),
     };
     print_result(&report, || describe(&report))?;
-    Ok(if report.passed {
-        Exit::Done
-    } else {
-        Exit::Failed
-    })
+    Ok(Exit::done_if(report.passed))
 }
 
 fn describe(report: &CheckReport) -> String {
@@ -53,15 +50,13 @@ fn describe(report: &CheckReport) -> String {
 }
 
 fn describe_gpu(gpu: &GpuReport) -> String {
-    let facts: Vec<String> = [
+    let facts = [
         gpu.numerics.clone().or_else(|| gpu.name.clone()),
         gpu.memory.map(text::bytes),
         gpu.driver.as_ref().map(|driver| format!("driver {driver}")),
-    ]
-    .into_iter()
-    .flatten()
-    .collect();
-    let mut lines = format!("\n{} {}\n", gpu.device, facts.join(", "));
+    ];
+    let facts = facts.iter().flatten().join(", ");
+    let mut lines = format!("\n{} {facts}\n", gpu.device);
     if let Some(compiler) = &gpu.compiler {
         let _ = writeln!(lines, "compiler: {compiler}");
     }

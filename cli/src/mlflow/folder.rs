@@ -141,9 +141,7 @@ impl Folder {
                         .unwrap_or_default()
                         .to_string_lossy()
                         .into_owned(),
-                    name: metadata["name"]
-                        .as_str()
-                        .map_or_else(|| metadata["name"].to_string(), str::to_owned),
+                    name: bonfire_client::text::exact(&metadata["name"]),
                 });
             }
         }

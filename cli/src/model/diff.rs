@@ -3,6 +3,7 @@
 use bonfire_client::{Error, documents, text};
 use bonfire_serving::model::checkpoint_data::manifest;
 use bonfire_serving::model::weights::{read, weights_part};
+use itertools::Itertools;
 use safetensors::tensor::TensorView;
 use safetensors::{Dtype, SafeTensors};
 use serde::Serialize;
@@ -45,7 +46,7 @@ pub async fn diff(global: &Global, a: &str, b: &str) -> Outcome {
         let verdict = if equal { "the same" } else { "different" };
         format!("{table}\n{a} and {b}: {verdict} weights")
     })?;
-    Ok(if equal { Exit::Done } else { Exit::Failed })
+    Ok(Exit::done_if(equal))
 }
 
 /// The full name of a checkpoint, and its weights.
@@ -71,9 +72,7 @@ struct Row {
 fn compare(a: &[u8], b: &[u8]) -> Result<Vec<Row>, safetensors::SafeTensorError> {
     let a = SafeTensors::deserialize(a)?;
     let b = SafeTensors::deserialize(b)?;
-    let mut names: Vec<&str> = a.names().into_iter().chain(b.names()).collect();
-    names.sort_unstable();
-    names.dedup();
+    let names = a.names().into_iter().chain(b.names()).sorted().dedup();
     let row = |name: &str| {
         let (shapes, equal, difference) = match (a.tensor(name), b.tensor(name)) {
             (Ok(x), Ok(y)) if x.shape() == y.shape() && x.dtype() == y.dtype() => {
@@ -96,7 +95,7 @@ fn compare(a: &[u8], b: &[u8]) -> Result<Vec<Row>, safetensors::SafeTensorError>
             difference,
         }
     };
-    Ok(names.into_iter().map(row).collect())
+    Ok(names.map(row).collect())
 }
 
 /// The values are little-endian f32.

@@ -5,10 +5,9 @@ use std::ops::Range;
 use std::path::Path;
 
 use bonfire_client::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
-use bonfire_client::dataset::files::total_bytes;
 use bonfire_client::dataset::prepared::Parts;
 use bonfire_client::{Client, documents};
-use bonfire_domain::dataset::{Encoding, Preparation};
+use bonfire_domain::dataset::{Encoding, Preparation, total_bytes};
 use bonfire_domain::spec::{Separate, SplitBy};
 use bonfire_engine::{Batch, BatchInput, BatchTarget, feature_ranges};
 use bonfire_serving::model::TrainedModel;
@@ -73,7 +72,7 @@ async fn training_rows(client: &Client, trained: &TrainedModel) -> Option<(Copie
     let spec = trained.spec().ok()?;
     let equality = Equality::of(&spec, &dataset);
     let training = if equality == Equality::Copy {
-        if total_bytes(&dataset) > MEDIA_BYTES_MAX {
+        if total_bytes(&dataset.files) > MEDIA_BYTES_MAX {
             return None;
         }
         let (folder, _lock) = client.scratch().ok()?;

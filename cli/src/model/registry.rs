@@ -23,7 +23,7 @@ use crate::args::{Global, Register};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
 use crate::output::table::{self, Left, Right};
-use crate::output::{self, print_result};
+use crate::output::{self, print_list, print_result};
 
 /// The file of a version that says what has made it, also after its sweep is deleted.
 const PROVENANCE: &str = "provenance.json";
@@ -218,20 +218,17 @@ pub async fn list(global: &Global) -> Outcome {
     let newest = |model: &RegisteredModel| {
         newest_version(model).map_or_else(String::new, |newest| newest.version.clone())
     };
-    print_result(models, || {
-        if models.is_empty() {
-            "no models yet; register one with: bonfire model register TRIAL NAME".to_owned()
-        } else {
-            table::of(
-                models,
-                &[
-                    ("model", Left, &|model| model.name.clone()),
-                    ("newest", Right, &newest),
-                    ("aliases", Left, &aliases),
-                    ("changed", Left, &|model| time(model.last_updated_timestamp)),
-                ],
-            )
-        }
+    let if_empty = "no models yet; register one with: bonfire model register TRIAL NAME";
+    print_list(models, if_empty, || {
+        table::of(
+            models,
+            &[
+                ("model", Left, &|model| model.name.clone()),
+                ("newest", Right, &newest),
+                ("aliases", Left, &aliases),
+                ("changed", Left, &|model| time(model.last_updated_timestamp)),
+            ],
+        )
     })
 }
 

@@ -55,17 +55,12 @@ pub fn page(
                 .to_owned(),
             x: "probability".to_owned(),
             lines: vec![
-                ChartLine {
-                    band: Vec::new(),
-                    name: "predictions".to_owned(),
-                    points: bins.map(|bin| (bin.probability, bin.accuracy)).collect(),
-                },
+                ChartLine::new(
+                    "predictions",
+                    bins.map(|bin| (bin.probability, bin.accuracy)).collect(),
+                ),
                 // The ideal: a probability of 0.7 is right in 70 % of the rows.
-                ChartLine {
-                    band: Vec::new(),
-                    name: String::new(),
-                    points: vec![(0.0, 0.0), (1.0, 1.0)],
-                },
+                ChartLine::new("", vec![(0.0, 0.0), (1.0, 1.0)]),
             ],
         };
         out.push_str(&chart.svg());
@@ -84,16 +79,8 @@ pub fn page(
             title: format!("{label} and predictions, rows in the order of {label}"),
             x: "row".to_owned(),
             lines: vec![
-                ChartLine {
-                    band: Vec::new(),
-                    name: label.to_owned(),
-                    points: points(|pair| pair.0),
-                },
-                ChartLine {
-                    band: Vec::new(),
-                    name: "prediction".to_owned(),
-                    points: points(|pair| pair.1),
-                },
+                ChartLine::new(label, points(|pair| pair.0)),
+                ChartLine::new("prediction", points(|pair| pair.1)),
             ],
         };
         out.push_str(&chart.svg());

@@ -50,10 +50,7 @@ pub async fn take_from(
         );
     }
 
-    let mut file = spec::read(&SpecArgs {
-        spec: path.to_owned(),
-        overrides: Vec::new(),
-    })?;
+    let mut file = spec::read(&SpecArgs::of(path))?;
     let written = file.spec.resolved();
     let problem = |key, text: &str| Err(file.problems(vec![Problem::at_path(key, text)]));
 
@@ -66,12 +63,7 @@ pub async fn take_from(
         return problem("serve.command", "is missing: add serve: { command: [...] }");
     }
 
-    if file
-        .spec
-        .program
-        .iter()
-        .any(|program| program.here.is_some())
-    {
+    if file.spec.runs_in_place() {
         return problem(
             "workdir",
             "a registered model needs stored files: remove workdir: here",

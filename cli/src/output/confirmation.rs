@@ -4,6 +4,7 @@ use bonfire_client::text;
 use bonfire_domain::view::{
     CandidateDocument, ConfirmationDocument, SweepDocument, TrialRow, TrialStatus,
 };
+use itertools::Itertools;
 
 use super::{leaderboard, table};
 
@@ -23,11 +24,7 @@ pub fn describe(document: &SweepDocument) -> Option<String> {
             text::optional(candidate.mean),
             candidate.interval.map_or_else(|| "-".to_owned(), interval),
             candidate.values.len().to_string(),
-            dropped
-                .into_iter()
-                .chain(failed)
-                .collect::<Vec<_>>()
-                .join(", "),
+            dropped.into_iter().chain(failed).join(", "),
         ]
     };
 

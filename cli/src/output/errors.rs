@@ -16,6 +16,14 @@ pub enum Exit {
 }
 
 impl Exit {
+    pub fn done_if(has_succeeded: bool) -> Exit {
+        if has_succeeded {
+            Exit::Done
+        } else {
+            Exit::Failed
+        }
+    }
+
     pub fn code(self) -> u8 {
         match self {
             Exit::Done => 0,
@@ -39,5 +47,13 @@ impl From<ErrorKind> for Exit {
             ErrorKind::NotFound => Exit::NotFound,
             ErrorKind::Unreachable => Exit::Unreachable,
         }
+    }
+}
+
+/// The text of an error and its hint, as one message.
+pub fn with_hint(failure: Error) -> String {
+    match failure.hint {
+        Some(hint) => format!("{}; {hint}", failure.text),
+        None => failure.text,
     }
 }

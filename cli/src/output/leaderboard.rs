@@ -5,6 +5,7 @@ use bonfire_domain::classes::with_class;
 use bonfire_domain::model::fault::EARLIER_LINES;
 use bonfire_domain::model::metric::TEST_PREFIX;
 use bonfire_domain::view::{SweepDocument, TrialRow, TrialStatus};
+use itertools::Itertools;
 
 use super::{confirmation, table};
 
@@ -126,12 +127,12 @@ pub fn test_metrics(document: &SweepDocument) -> Option<String> {
             document.positive.as_deref(),
         )
     };
-    let metrics: Vec<String> = best
+    let metrics = best
         .test
         .iter()
         .map(|(name, value)| format!("{} {}", short(name), text::number(*value)))
-        .collect();
-    Some(format!("{} (trial {})", metrics.join(", "), best.trial))
+        .join(", ");
+    Some(format!("{metrics} (trial {})", best.trial))
 }
 
 /// One line with the state of a sweep, the reason, and the number of trials.
@@ -151,13 +152,8 @@ pub fn summary(document: &SweepDocument) -> String {
 
 /// The trials that have a place, in that order.
 pub fn rank(document: &SweepDocument) -> Vec<&TrialRow> {
-    let mut ranked: Vec<_> = document
-        .trials
-        .iter()
-        .filter(|t| t.place.is_some())
-        .collect();
-    ranked.sort_by_key(|row| row.place);
-    ranked
+    let ranked = document.trials.iter().filter(|t| t.place.is_some());
+    ranked.sorted_by_key(|row| row.place).collect()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use bonfire_domain::view::{
 };
 pub use comfy_table::CellAlignment::{Left, Right};
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
+use itertools::Itertools;
 
 pub use self::best::leaderboard;
 use self::best::{length, unit};
@@ -219,11 +220,9 @@ pub fn objectives(sweep: &SweepDocument) -> String {
         [] => std::slice::from_ref(&sweep.objective),
         all => all,
     };
-    let texts: Vec<String> = all
-        .iter()
+    all.iter()
         .map(|objective| format!("{} {}", objective.goal, objective.title()))
-        .collect();
-    texts.join(", ")
+        .join(", ")
 }
 
 /// The values of a trial for these objectives.
@@ -344,11 +343,11 @@ pub fn datasets(rows: &[DatasetDocument]) -> String {
 
 /// The first two trials, and how many others there are.
 fn first_trials(trials: &[String]) -> String {
-    let first = trials
+    let shown = trials
         .iter()
         .take(2)
-        .map(|trial| text::cut_middle(trial, 20, text::TRIAL_END));
-    let shown = first.collect::<Vec<String>>().join(" ");
+        .map(|trial| text::cut_middle(trial, 20, text::TRIAL_END))
+        .join(" ");
     match trials.len().saturating_sub(2) {
         0 => shown,
         more => format!("{shown} and {more} more"),
@@ -366,14 +365,12 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
 
     let slots = |w: &WorkerDocument| format!("{}/{}", w.used, w.slots);
     let labels = |w: &WorkerDocument| {
-        let labels: Vec<String> = w
-            .labels
+        w.labels
             .iter()
             .filter(|(key, value)| (key.as_str(), value.as_str()) != (PROGRAMS, "yes"))
             .filter(|(key, _)| !is_gpu_label(key) && ![PYTHON, PLATFORM].contains(&key.as_str()))
             .map(|(k, v)| format!("{k}={v}"))
-            .collect();
-        labels.join(" ")
+            .join(" ")
     };
 
     let mut lines = of(
@@ -444,9 +441,7 @@ fn gpu_loads(worker: &WorkerDocument) -> String {
 /// The GPUs of a worker. `devices` has an entry for each slot, and a GPU may have several slots.
 fn gpus(worker: &WorkerDocument) -> Vec<&str> {
     let devices = worker.devices.iter().map(String::as_str);
-    let mut gpus: Vec<&str> = devices.filter(|device| *device != "cpu").collect();
-    gpus.dedup();
-    gpus
+    devices.filter(|device| *device != "cpu").dedup().collect()
 }
 
 /// A time without fractions and time zone: `2026-01-31 10:20:30`.

@@ -13,6 +13,7 @@ use bonfire_domain::spec::{
     Difference, Problem, Spec, TEST, TrainingStage, VALID, parameter_names, parameters_json,
 };
 use bonfire_serving::model::portable::{Contents, EXTENSION, PortableCheckpoint};
+use itertools::Itertools;
 
 use super::learning_rate;
 use crate::output::{note, warn};
@@ -214,10 +215,9 @@ pub async fn add_to(
     let mut changes = changes_of_training(&undisturbed, &now);
     changes.extend(undisturbed.breaking_differences(&now));
     if !changes.is_empty() {
-        let changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
+        let changes = changes.iter().join("; ");
         warn(&format!(
-            "the weights will differ from those of an undisturbed run: {}",
-            changes.join("; ")
+            "the weights will differ from those of an undisturbed run: {changes}"
         ));
     }
     Ok(())

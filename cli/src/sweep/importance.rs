@@ -11,7 +11,7 @@ use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
 use crate::output::progress::Transfer;
 use crate::output::table::{self, Left, Right};
-use crate::output::{note, print_result};
+use crate::output::{note, print_list, print_result};
 
 /// Time between two progress updates.
 const UPDATE_EVERY: Duration = Duration::from_millis(200);
@@ -28,12 +28,8 @@ pub async fn run(global: &Global, args: &ImportanceArgs) -> Outcome {
     let parameters = result.importances.parameters;
     let pairs = result.importances.pairs;
     if args.pairs {
-        print_result(&pairs, || {
-            if pairs.is_empty() {
-                "no interactions between parameters found".to_owned()
-            } else {
-                pairs_table(&pairs)
-            }
+        print_list(&pairs, "no interactions between parameters found", || {
+            pairs_table(&pairs)
         })
     } else {
         print_result(&parameters, || parameters_table(&parameters))

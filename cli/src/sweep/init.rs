@@ -43,10 +43,7 @@ pub async fn init(args: &Init) -> Outcome {
                 .extension()
                 .is_some_and(|end| end == "yaml" || end == "yml") =>
         {
-            let text = super::spec::read_text(&SpecArgs {
-                spec: file.clone(),
-                overrides: Vec::new(),
-            })?;
+            let text = super::spec::read_text(&SpecArgs::of(file))?;
             return write(of_wandb(file, &text)?);
         }
         (Some(file), _) => {

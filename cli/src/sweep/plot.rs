@@ -35,7 +35,24 @@ pub struct ChartLine {
     pub band: Vec<(f64, f64)>,
 }
 
+impl ChartLine {
+    /// A line without a band.
+    pub fn new(name: impl Into<String>, points: Vec<(f64, f64)>) -> ChartLine {
+        ChartLine {
+            name: name.into(),
+            points,
+            band: Vec::new(),
+        }
+    }
+}
+
 impl Chart {
+    /// The lines for the legend, each with its index among all lines.
+    fn named_lines(&self) -> impl Iterator<Item = (usize, &ChartLine)> {
+        let lines = self.lines.iter().enumerate();
+        lines.filter(|(_, line)| !line.name.is_empty())
+    }
+
     pub fn svg(&self) -> String {
         image::svg(self)
     }
@@ -129,16 +146,13 @@ pub async fn sweep(global: &Global, args: &PlotSweep) -> Outcome {
         let rank = rank(&curve).unwrap_or(usize::MAX);
         let places = if by_step { curve.steps } else { curve.epochs };
         let values = curve.values.iter().map(|value| value.unwrap_or(f64::NAN));
-        let line = ChartLine {
-            band: Vec::new(),
-            name: if rank < NAMED_MAX {
-                format!("trial {}", curve.number)
-            } else {
-                String::new()
-            },
-            points: places.into_iter().zip(values).collect(),
+        let name = if rank < NAMED_MAX {
+            format!("trial {}", curve.number)
+        } else {
+            String::new()
         };
-        lines.push((rank, line));
+        let points = places.into_iter().zip(values).collect();
+        lines.push((rank, ChartLine::new(name, points)));
     }
 
     lines.sort_by_key(|(rank, _)| *rank);
@@ -173,10 +187,8 @@ pub async fn trial(global: &Global, args: &PlotTrial) -> Outcome {
         .values()
         .any(|points| needs_steps(&points.iter().map(|[epoch, ..]| *epoch).collect::<Vec<_>>()));
     let point = |[epoch, step, value]: [f64; 3]| (if by_step { step } else { epoch }, value);
-    let line = |(name, points): (String, Vec<[f64; 3]>)| ChartLine {
-        band: Vec::new(),
-        name,
-        points: points.into_iter().map(point).collect(),
+    let line = |(name, points): (String, Vec<[f64; 3]>)| {
+        ChartLine::new(name, points.into_iter().map(point).collect())
     };
     let chart = Chart {
         title: trial,

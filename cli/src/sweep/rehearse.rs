@@ -27,12 +27,7 @@ const MARK: &str = "BONFIRE_REHEARSAL";
 
 /// `limit`: for each start.
 pub async fn rehearse(global: &Global, mut file: SpecFile, limit: Duration) -> Outcome {
-    if file
-        .spec
-        .program
-        .iter()
-        .any(|program| program.here.is_some())
-    {
+    if file.spec.runs_in_place() {
         return Err(Error::invalid("a rehearsal always runs in a copy")
             .hint("add --set workdir=shared, and replace {trial} by a name"));
     }
@@ -110,7 +105,7 @@ pub async fn rehearse(global: &Global, mut file: SpecFile, limit: Duration) -> O
             )
         },
     )?;
-    Ok(if passed { Exit::Done } else { Exit::Failed })
+    Ok(Exit::done_if(passed))
 }
 
 /// Leaves one trial, which needs nothing of a real fleet and tells nobody.

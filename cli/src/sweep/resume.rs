@@ -70,10 +70,10 @@ async fn update(front: &mut Foreground, matched: Match) -> Result<SweepRow, Erro
     let name = matched.row.sweep.clone();
     let is_same = !matched.adds_work();
     let mut edits = matched.edits.unwrap_or_default();
-    if !is_same || is_open(&matched.row) {
+    if !is_same || matched.row.state.is_open() {
         front.use_pools_of(&name).await?;
     }
-    if is_same && (matched.steering.edits.is_empty() || !is_open(&matched.row)) {
+    if is_same && (matched.steering.edits.is_empty() || !matched.row.state.is_open()) {
         return Ok(matched.row);
     }
 
@@ -142,10 +142,6 @@ async fn change(
     Ok(())
 }
 
-fn is_open(row: &SweepRow) -> bool {
-    row.state.is_open()
-}
-
 /// The newest sweep with exactly this spec.
 ///
 /// # Errors
@@ -154,7 +150,8 @@ pub async fn find_exact(
     front: &mut Foreground,
     file: &SpecFile,
 ) -> Result<Option<SweepRow>, Error> {
-    let matched = find(front, file)
+    let rows = own::sweeps(&front.link.fleet).await?;
+    let matched = search(front, file, &rows, &mut Vec::new())
         .await?
         .filter(|matched| distance(matched) == (false, false, false));
     Ok(matched.map(|matched| matched.row))
@@ -162,12 +159,8 @@ pub async fn find_exact(
 
 /// The newest sweep with the same spec, or else the newest one with other limits, or else with
 /// another search.
-async fn find(front: &mut Foreground, file: &SpecFile) -> Result<Option<Match>, Error> {
-    let rows = own::sweeps(&front.link.fleet).await?;
-    search(front, file, &rows, &mut Vec::new()).await
-}
-
-/// Like [`find`]. `rows`: oldest first. Adds the sweeps with the same name that do not match to
+///
+/// `rows`: oldest first. Adds the sweeps with the same name that do not match to
 /// `mismatches`.
 async fn search(
     front: &mut Foreground,
@@ -186,7 +179,7 @@ async fn search(
             text: documents::spec_text(&front.link.fleet, &row.sweep).await?,
             // Other ranges may be those from before an edit, which must not be undone while the
             // sweep runs.
-            takes_ranges: !is_open(&row),
+            takes_ranges: !row.state.is_open(),
             row,
         };
         match compare(front, file, &written, stored, &mut manifests).await? {

@@ -12,6 +12,7 @@ use bonfire_domain::model::secrets::shown_value;
 use bonfire_domain::spec::{Program, Spec};
 use bonfire_domain::view::SweepStatus;
 use ignore::WalkBuilder;
+use itertools::Itertools;
 
 use crate::args::{Global, RetrySweep, SpecArgs};
 use crate::connect::IfMissing;
@@ -189,14 +190,11 @@ fn only_spec(mut found: Vec<SpecFile>, sweep: &str, name: &str) -> Result<SpecFi
     if found.len() == 1 {
         return Ok(found.remove(0));
     }
-    let paths: Vec<String> = found
-        .iter()
-        .map(|file| file.path.display().to_string())
-        .collect();
-    let text = if paths.is_empty() {
+    let paths = found.iter().map(|file| file.path.display()).join(", ");
+    let text = if found.is_empty() {
         format!("there is no valid spec with the name {name} in or below this folder")
     } else {
-        format!("several specs have the name {name}: {}", paths.join(", "))
+        format!("several specs have the name {name}: {paths}")
     };
     Err(Error::invalid(text).hint(format!("name the spec: bonfire sweep retry {sweep} SPEC")))
 }

@@ -59,11 +59,7 @@ pub async fn run(global: &Global, selector: &str) -> Outcome {
     print_result(&document, || {
         format!("{sweep} in MLflow: {}", state(&document))
     })?;
-    Ok(if has_arrived && document.refused.is_empty() {
-        Exit::Done
-    } else {
-        Exit::Failed
-    })
+    Ok(Exit::done_if(has_arrived && document.refused.is_empty()))
 }
 
 /// Waits briefly until the server has these sweeps, because sending ends with this command. Then

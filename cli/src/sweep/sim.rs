@@ -22,10 +22,8 @@ const EVENTS_PER_UPDATE: u32 = 256;
 pub fn sim(args: &Sim) -> Outcome {
     let document = simulate(args)?;
     print_result(&document, || describe(&document))?;
-    match document.sweep.state {
-        SweepStatus::Completed => Ok(Exit::Done),
-        _ => Ok(Exit::Failed),
-    }
+    let is_complete = document.sweep.state == SweepStatus::Completed;
+    Ok(Exit::done_if(is_complete))
 }
 
 /// Prints the schedule of a trace.

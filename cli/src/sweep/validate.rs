@@ -1,16 +1,16 @@
 //! Checks the spec of a sweep against its data, without running it, and prints what its admission
 //! has noticed.
 
-use bonfire_client::dataset::files::total_bytes;
 use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, TEST, VALID, rows_of};
 use bonfire_client::sweep::submit::{self, Submission, admit_file};
 use bonfire_client::sweep::{cut, data_files, findings};
 use bonfire_client::{Error, text};
 use bonfire_domain::admission::{KnownData, Notices, Table, Workers, describe_memory};
-use bonfire_domain::dataset::{Column, DatasetManifest};
+use bonfire_domain::dataset::{Column, DatasetManifest, total_bytes};
 use bonfire_domain::spec::Separate;
 use bonfire_domain::validate::Rows;
 use bonfire_sources::pretrained::{self, ExampleSummary};
+use itertools::Itertools;
 
 use super::warm_start::{self, Source};
 use crate::args::Global;
@@ -88,7 +88,7 @@ pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<Datas
             DatasetSummary {
                 memory: describe_memory(&file.spec, &manifest.columns, manifest.rows),
                 rows: manifest.rows,
-                bytes: total_bytes(&manifest),
+                bytes: total_bytes(&manifest.files),
                 columns: manifest.columns,
             }
         }
@@ -105,11 +105,10 @@ pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<Datas
 
 fn describe_examples(summary: &ExampleSummary) -> String {
     let piece = |(piece, is_trained): &(String, bool)| {
-        let lines: Vec<String> = piece
+        let piece = piece
             .split('\n')
             .map(|line| text::visible(&text::cut(line, 400)))
-            .collect();
-        let piece = lines.join("\n");
+            .join("\n");
         if *is_trained {
             format!("«{piece}»")
         } else {

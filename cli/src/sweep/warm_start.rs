@@ -22,6 +22,8 @@ use bonfire_engine::pretrained::{head_of, tokenizer_of};
 use bonfire_serving::model::{TrainedModel, networks};
 use bytes::Bytes;
 
+use crate::output::errors::with_hint;
+
 /// Names with these endings are files, even if no such file exists.
 const FILE_ENDINGS: [&str; 6] = ["safetensors", "json", "onnx", "pt", "pth", "checkpoint"];
 /// Maximum length of a list of names in a message.
@@ -175,11 +177,7 @@ impl Source {
         };
 
         let problems: Vec<Problem> = self.table_encodings().filter_map(problem).collect();
-        if problems.is_empty() {
-            Ok(())
-        } else {
-            Err(file.problems(problems))
-        }
+        problems.is_empty().ok_or_else(|| file.problems(problems))
     }
 
     fn embedding_problem(&self, data: &DataSpec, column: &str) -> Option<&'static str> {
@@ -396,10 +394,7 @@ fn take_weights(
 
 fn add_blob(blobs: &mut Vec<Bytes>, content: impl Into<Bytes>) -> BlobRef {
     let content = content.into();
-    let blob = BlobRef {
-        digest: Digest::of(&content),
-        bytes: content.len() as u64,
-    };
+    let blob = BlobRef::of(&content);
     blobs.push(content);
     blob
 }
@@ -409,7 +404,5 @@ fn at_key(file: &SpecFile, failure: Error) -> Error {
     if !matches!(failure.kind, ErrorKind::Invalid | ErrorKind::NotFound) {
         return failure.context(MODEL_FROM);
     }
-    let hint = failure.hint.map(|hint| format!("; {hint}"));
-    let message = format!("{}{}", failure.text, hint.unwrap_or_default());
-    file.problems(vec![Problem::at_path(MODEL_FROM, message)])
+    file.problems(vec![Problem::at_path(MODEL_FROM, with_hint(failure))])
 }

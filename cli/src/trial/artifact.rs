@@ -18,7 +18,7 @@ use crate::args::{AddFile, ArtifactCommand, GetFile, Global};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
 use crate::output::table::{self, Left, Right};
-use crate::output::{note, print_result, warn_always};
+use crate::output::{note, print_list, print_result, warn_always};
 
 pub async fn run(global: &Global, command: &ArtifactCommand) -> Outcome {
     match command {
@@ -103,13 +103,7 @@ async fn list(global: &Global, selector: &str) -> Outcome {
             )
         ));
     }
-    print_result(&artifacts, || {
-        if artifacts.is_empty() {
-            "no artifacts".to_owned()
-        } else {
-            rows(&artifacts)
-        }
-    })
+    print_list(&artifacts, "no artifacts", || rows(&artifacts))
 }
 
 /// A table of artifacts.

@@ -3,6 +3,7 @@
 use bonfire_client::{documents, text};
 use bonfire_domain::cluster::DROPPED;
 use bonfire_domain::view::{Provenance, TrialDocument};
+use itertools::Itertools;
 use serde::Serialize;
 
 use super::{artifact, provenance};
@@ -119,16 +120,8 @@ pub fn describe(document: &TrialDocument, provenance: Option<&Provenance>) -> St
     let positive = document.outline().positive;
     facts.extend(positive.map(|class| ("positive class", text::visible(class))));
     if let Some(command) = &document.command {
-        facts.push((
-            "command",
-            text::visible(
-                &command
-                    .iter()
-                    .map(|word| text::quoted(word))
-                    .collect::<Vec<_>>()
-                    .join(" "),
-            ),
-        ));
+        let line = command.iter().map(|word| text::quoted(word)).join(" ");
+        facts.push(("command", text::visible(&line)));
     }
 
     if let Some(files) = &document.files {

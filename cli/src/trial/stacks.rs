@@ -17,11 +17,7 @@ pub async fn run(global: &Global, selector: &str) -> Outcome {
     let document: StacksDocument = documents::of_trial(&link.fleet, selector, "stacks").await?;
     print_result(&document, || describe(&document))?;
     let is_complete = document.members.iter().all(|m| m.processes.is_some());
-    Ok(if is_complete {
-        Exit::Done
-    } else {
-        Exit::Failed
-    })
+    Ok(Exit::done_if(is_complete))
 }
 
 fn describe(document: &StacksDocument) -> String {

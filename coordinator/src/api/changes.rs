@@ -15,13 +15,12 @@ use serde_json::json;
 use tokio::task::spawn_blocking;
 
 use crate::access::caller::caller;
-use crate::api::commands::CommandError;
+use crate::api::commands::{CommandError, admit_spec};
 use crate::api::context::Context;
 use crate::api::deletion_guard;
 use crate::api::owners::{check_limits, find_checkpoint, find_sweep, find_trial};
 use crate::api::repeats::{if_set, request_number};
 use crate::app::AppError;
-use crate::controllers::admission::admit;
 use crate::controllers::mlflow::SendError;
 
 /// How often a request plans its steps again at most. A plan becomes outdated if another request
@@ -190,19 +189,9 @@ async fn propose_steps(
                     .app
                     .read_local(move |view| view.leader?.why_limits_stay(view.cluster, id, limits))
                     .await?;
-                let admitted = admit(
-                    &context.app,
-                    &context.pools,
-                    spec,
-                    Stage::Changed(old_spec),
-                    dataset,
-                )
-                .await?;
-
-                let mut warnings = admitted.map_err(CommandError::Problems)?.notices.warnings;
-                if let Some(warning) = limits_warning {
-                    warnings.push(warning);
-                }
+                let admitted = admit_spec(context, spec, Stage::Changed(old_spec), dataset).await?;
+                let mut warnings = admitted.notices.warnings;
+                warnings.extend(limits_warning);
                 warnings.retain(|warning| !changed.warnings.contains(warning));
                 changed.warnings.extend(warnings);
             }

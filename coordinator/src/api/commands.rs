@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bonfire_domain::admission::Stage;
 use bonfire_domain::admission::change::{PlanError, try_command};
+use bonfire_domain::admission::{Admitted, Stage};
 use bonfire_domain::cluster::check_artifact_name;
 use bonfire_domain::dataset::{BlobRef, DatasetManifest};
 use bonfire_domain::messages::command::Command;
@@ -64,6 +64,15 @@ pub(crate) enum CommandError {
 }
 
 impl CommandError {
+    pub(crate) fn invalid(error: impl ToString) -> CommandError {
+        CommandError::InvalidRequest(error.to_string())
+    }
+
+    /// A single problem with the setting at `path` in a spec.
+    pub(crate) fn problem(path: &str, message: impl Into<String>) -> CommandError {
+        CommandError::Problems(vec![Problem::at_path(path, message)])
+    }
+
     pub(crate) fn refused(refusal: Refusal, is_edit: bool) -> CommandError {
         if is_edit && refusal != Refusal::NoSuchSweep {
             CommandError::EditRefused(refusal)
@@ -121,27 +130,29 @@ pub(crate) async fn check_completed(
         AppError::Refused(Refusal::SpecUnreadable { problem })
     })?;
     if spec.data.is_some() && request.dataset.is_none() && !spec.awaits_rows() {
-        let problem = Problem::at_path("data.dataset", "the request names no version of it");
-        return Err(CommandError::Problems(vec![problem]));
+        let message = "the request names no version of it";
+        return Err(CommandError::problem("data.dataset", message));
     }
 
     if spec.is_warm_start() && spec.continuation.source.is_none() && !spec.awaits_source() {
         let message =
             "the request has no files of that model: submit this spec with bonfire sweep submit";
-        return Err(CommandError::Problems(vec![Problem::at_path(
-            MODEL_FROM, message,
-        )]));
+        return Err(CommandError::problem(MODEL_FROM, message));
     }
 
-    let admitted = admit(
-        &context.app,
-        &context.pools,
-        spec,
-        Stage::Completed,
-        request.dataset,
-    )
-    .await?;
-    Ok(admitted.map_err(CommandError::Problems)?.spec)
+    let admitted = admit_spec(context, spec, Stage::Completed, request.dataset).await?;
+    Ok(admitted.spec)
+}
+
+/// Like [`admit`], but the problems of the spec are an error.
+pub(crate) async fn admit_spec(
+    context: &Context,
+    spec: Spec,
+    stage: Stage,
+    dataset: Option<Digest>,
+) -> Result<Admitted, CommandError> {
+    let admitted = admit(&context.app, &context.pools, spec, stage, dataset).await?;
+    admitted.map_err(CommandError::Problems)
 }
 
 /// The name of the sweep that an earlier request with this `request_id` created.
@@ -158,15 +169,8 @@ pub(crate) async fn requested_sweep(
 
 /// Returns the spec of a request in the form that goes into the log. Adds the fields that the
 /// coordinator sets for this caller, and checks the spec against the caller's limits.
+/// The sweep also waits for the end of the sweeps `replaced`.
 pub(crate) async fn spec_for_log(
-    context: &Context,
-    request: &Submit,
-) -> Result<String, CommandError> {
-    spec_for_log_after(context, request, &[]).await
-}
-
-/// Like [`spec_for_log`], for a sweep that also waits for the end of the sweeps `replaced`.
-pub(crate) async fn spec_for_log_after(
     context: &Context,
     request: &Submit,
     replaced: &[String],
@@ -186,7 +190,7 @@ pub(crate) async fn spec_for_log_after(
     }
 
     let spec = hidden_addresses::restore_in_spec(context, &text).await;
-    spec.map_err(|error| CommandError::InvalidRequest(error.to_string()))
+    spec.map_err(CommandError::invalid)
 }
 
 /// Returns a function that builds the command to create the sweep under a given name.
@@ -194,7 +198,7 @@ async fn submit_command(
     context: &Context,
     request: &Submit,
 ) -> Result<impl Fn(String) -> Command, CommandError> {
-    let spec = spec_for_log(context, request).await?;
+    let spec = spec_for_log(context, request, &[]).await?;
     Ok(move |name| Command::SubmitSweep {
         request: request.request_id,
         name,

@@ -125,7 +125,7 @@ impl Context {
                 unconfirmed.retain(|digest| !counts.is_referenced(digest));
                 unconfirmed
             });
-            for digest in unreferenced.await.map_err(StoreFault::unavailable)? {
+            for digest in unreferenced.await? {
                 let path = self.blobs.local.path(digest);
                 if !replicator.copy_blob(BlobStore::Fleet, digest, path).await {
                     return Err(StoreFault::unavailable(

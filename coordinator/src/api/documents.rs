@@ -83,7 +83,7 @@ pub(crate) enum DocumentError {
     App(#[from] AppError),
 }
 
-fn failed(error: impl std::fmt::Display) -> DocumentError {
+pub(crate) fn failed(error: impl std::fmt::Display) -> DocumentError {
     DocumentError::Failed(error.to_string())
 }
 

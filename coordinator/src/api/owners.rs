@@ -3,7 +3,7 @@
 //! A submitter is a caller who may only change their own sweeps and datasets, and who must stay
 //! within the limits of their token. `tracking/owners.rs` checks ownership for runs and models.
 
-use bonfire_domain::spec::{Millis, Problem, Spec};
+use bonfire_domain::spec::{Millis, Spec};
 use bonfire_domain::view::selector::{self, Requester, SelectError};
 use bonfire_domain::{Cluster, SweepId, TrialId};
 
@@ -113,10 +113,7 @@ pub(crate) fn check_time(context: &Context, spec: &Spec) -> Result<(), CommandEr
     let text = format!(
         "this fleet allows at most {max}s: lower it, and let the trial continue from its checkpoint"
     );
-    Err(CommandError::Problems(vec![Problem::at_path(
-        "limits.time",
-        text,
-    )]))
+    Err(CommandError::problem("limits.time", text))
 }
 
 /// Whose dataset has a given name, from the caller's point of view.

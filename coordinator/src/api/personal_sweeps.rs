@@ -9,7 +9,7 @@ use bonfire_domain::admission::change::ChangeStep;
 use bonfire_domain::cluster::{Cluster, Sweep, SweepState};
 use bonfire_domain::id::SweepId;
 use bonfire_domain::messages::command::SweepAction;
-use bonfire_domain::spec::{Millis, Problem, Program, Spec};
+use bonfire_domain::spec::{Millis, Program, Spec};
 
 use super::commands::CommandError;
 use super::context::Context;
@@ -66,7 +66,7 @@ pub(crate) async fn complete(
 }
 
 fn refuse(key: &str, text: &str) -> Result<(), CommandError> {
-    Err(CommandError::Problems(vec![Problem::at_path(key, text)]))
+    Err(CommandError::problem(key, text))
 }
 
 /// Refuses a program that runs in place (`--here`) if a sweep other than `own_id` may still save to

@@ -17,7 +17,7 @@ use bonfire_proto::bodies::{ContinuedStep, ResumeBody};
 use bonfire_proto::wire::Submit;
 
 use super::commands::{
-    CommandError, NAME_ATTEMPTS_MAX, SUFFIX_CHARS, check_completed, random_suffix,
+    CommandError, NAME_ATTEMPTS_MAX, SUFFIX_CHARS, admit_spec, check_completed, random_suffix,
 };
 use super::context::Context;
 use super::owners::{check_limits, find_sweep, limit_time};
@@ -25,7 +25,6 @@ use super::personal_sweeps::{check_files_are_free, check_owner};
 use super::repeats::sweep_number;
 use super::steps::{self, with_step_name};
 use crate::app::AppError;
-use crate::controllers::admission::admit;
 
 /// Returns the names of the new sweeps.
 pub(crate) async fn apply(
@@ -201,8 +200,7 @@ impl Rehearsal {
             action,
             at,
         };
-        let file = Spec::from_canonical(&step.spec)
-            .map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
+        let file = Spec::from_canonical(&step.spec).map_err(CommandError::invalid)?;
         let mut spec = steered(&stored.spec, &file, &step.steering);
         if spec.limits.time != stored.spec.limits.time {
             limit_time(context, &mut spec)?;
@@ -251,7 +249,7 @@ impl Rehearsal {
         }
         check_limits(context, &asked).await?;
         let stage = Stage::Changed(stored.spec);
-        let admitted = admit(&context.app, &context.pools, spec, stage, stored.dataset).await?;
-        admitted.map(drop).map_err(CommandError::Problems)
+        admit_spec(context, spec, stage, stored.dataset).await?;
+        Ok(())
     }
 }

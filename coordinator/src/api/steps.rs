@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use bonfire_domain::messages::command::{Command, NewStep, StepOrigin};
 use bonfire_domain::messages::effect::Refusal;
-use bonfire_domain::spec::{INPUTS, MODEL_FROM, Problem, Spec, check};
+use bonfire_domain::spec::{INPUTS, MODEL_FROM, Spec, check};
 use bonfire_domain::view::selector::{self, Requester};
 use bonfire_proto::wire::Submit;
 use serde_json::json;
 
 use crate::access::caller::user;
 use crate::api::commands::{
-    CommandError, NAME_ATTEMPTS_MAX, SUFFIX_CHARS, find, random_suffix, spec_for_log_after,
+    CommandError, NAME_ATTEMPTS_MAX, SUFFIX_CHARS, find, random_suffix, spec_for_log,
 };
 use crate::api::context::Context;
 use crate::app::AppError;
@@ -131,8 +131,7 @@ async fn new_step(
     replaced: &[String],
     earlier_steps: &mut BTreeMap<String, Predecessor>,
 ) -> Result<NewStep, CommandError> {
-    let mut spec = Spec::from_canonical(&request.spec)
-        .map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
+    let mut spec = Spec::from_canonical(&request.spec).map_err(CommandError::invalid)?;
     spec.step.hands_over = false;
 
     // A refit trains a finished step's model again. It uses the rows that the step has already
@@ -142,11 +141,11 @@ async fn new_step(
     }
 
     if spec.awaits_rows() && spec.step.predecessors().is_empty() {
-        return Err(problem("data.dataset", "names no input"));
+        return Err(CommandError::problem("data.dataset", "names no input"));
     }
 
     if spec.awaits_source() && spec.step.predecessors().is_empty() {
-        return Err(problem(MODEL_FROM, "names no input"));
+        return Err(CommandError::problem(MODEL_FROM, "names no input"));
     }
 
     let mut full_names = BTreeMap::new();
@@ -159,7 +158,7 @@ async fn new_step(
         };
         if let Some(input) = key.strip_prefix(INPUTS) {
             if let Some(why) = predecessor.spec.why_no_input_for(&spec, &key) {
-                return Err(problem(&key, format!("{reference} {why}")));
+                return Err(CommandError::problem(&key, format!("{reference} {why}")));
             }
             if predecessor.spec.task.is_some() {
                 model_inputs.insert(input.to_owned());
@@ -184,7 +183,7 @@ async fn new_step(
         .filter(shares_files)
         .find(|other| !ancestors.contains(&other.name))
     {
-        return Err(problem(
+        return Err(CommandError::problem(
             "checkpoint.files",
             format!(
                 "the step {} may run at the same time, and saves to the same files",
@@ -198,7 +197,7 @@ async fn new_step(
     let step = NewStep {
         request: request.request_id,
         name: name.clone(),
-        spec: spec_for_log_after(
+        spec: spec_for_log(
             context,
             &Submit {
                 spec: spec.canonical(),
@@ -247,8 +246,8 @@ async fn existing_predecessor(
         }))
     });
     match lookup.await {
-        Err(CommandError::Select(error)) => Err(problem(key, error.to_string())),
-        result => result?.ok_or_else(|| problem(key, "the sweep was deleted")),
+        Err(CommandError::Select(error)) => Err(CommandError::problem(key, error.to_string())),
+        result => result?.ok_or_else(|| CommandError::problem(key, "the sweep was deleted")),
     }
 }
 
@@ -289,8 +288,4 @@ fn hand_over_spec(
     }
 
     Ok(spec.canonical())
-}
-
-fn problem(key: &str, message: impl Into<String>) -> CommandError {
-    CommandError::Problems(vec![Problem::at_path(key, message)])
 }

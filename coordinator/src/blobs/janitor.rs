@@ -56,23 +56,18 @@ impl Janitor {
         mut messages: mpsc::UnboundedReceiver<LoopMessage>,
         stop: CancellationToken,
     ) {
-        loop {
-            let message = tokio::select! {
-                () = stop.cancelled() => return,
-                message = messages.recv() => message,
-            };
+        while let Some(Some(message)) = stop.run_until_cancelled(messages.recv()).await {
             match message {
-                None => return,
-                Some(LoopMessage::SweepDeleted(sweep)) => {
+                LoopMessage::SweepDeleted(sweep) => {
                     // Fails only while the coordinator stops.
                     let _ = tracker.send(TrackerRequest::SweepDeleted(sweep)).await;
                 }
-                Some(LoopMessage::SegmentReplaced { journal, blob }) => {
+                LoopMessage::SegmentReplaced { journal, blob } => {
                     let _ = tracker
                         .send(TrackerRequest::SegmentReplaced { journal, blob })
                         .await;
                 }
-                Some(LoopMessage::DeleteBlobs(chunks)) => {
+                LoopMessage::DeleteBlobs(chunks) => {
                     tokio::select! {
                         () = stop.cancelled() => return,
                         () = self.delete(&chunks) => {}
@@ -215,9 +210,7 @@ impl Janitor {
         };
         let blobs = self.blobs.local.clone();
         let age = age_of_orphans(&cluster, system_time(), self.orphan_age_with_uploads());
-        let used = References::read(cluster.clone(), &self.users.runs)
-            .await
-            .map_err(StoreFault::unavailable)?;
+        let used = References::read(cluster.clone(), &self.users.runs).await?;
 
         let orphans =
             spawn_blocking(move || orphans(&blobs, &cluster, &used, SystemTime::now(), age))

@@ -14,9 +14,11 @@ use std::sync::Arc;
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_records::RunsError;
 use bonfire_store::LocalBlobs;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
+use crate::app::AppError;
 use crate::config::store::{FaultKind, StoreFault};
 use crate::tracking::runs::Runs;
 use missing_blobs::BlobStores;
@@ -102,5 +104,17 @@ impl BlobChecks {
     /// Waits until all checks that have begun are done.
     pub(crate) async fn wait_for_all(&self) {
         drop(self.0.write().await);
+    }
+}
+
+impl From<AppError> for StoreFault {
+    fn from(error: AppError) -> StoreFault {
+        StoreFault::unavailable(error)
+    }
+}
+
+impl From<RunsError> for StoreFault {
+    fn from(error: RunsError) -> StoreFault {
+        StoreFault::unavailable(error)
     }
 }

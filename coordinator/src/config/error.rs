@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use bonfire_consensus::{LogError, OpenError};
 use bonfire_store::StoreError;
+use itertools::Itertools;
 
 /// Why a coordinator cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -109,11 +110,5 @@ impl RunError {
 
 /// An error with all its causes.
 fn with_causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        text = format!("{text}: {error}");
-        source = error.source();
-    }
-    text
+    std::iter::successors(Some(error), |&cause| cause.source()).join(": ")
 }

@@ -6,6 +6,7 @@ use bonfire_domain::admission::{Admitted, KnownData, Stage, Workers, data_files_
 use bonfire_domain::dataset::{DatasetManifest, parse_version};
 use bonfire_domain::placement::smallest_gpu;
 use bonfire_domain::spec::{Problem, Separate, Spec};
+use itertools::Itertools;
 use tokio::task::spawn_blocking;
 
 use crate::app::{App, AppError};
@@ -83,9 +84,5 @@ pub(crate) async fn admit(
 
 /// Formats problems, one per line.
 pub(crate) fn describe(problems: &[Problem]) -> String {
-    problems
-        .iter()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join("\n")
+    problems.iter().join("\n")
 }

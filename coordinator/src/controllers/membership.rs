@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use bonfire_domain::Digest;
 use bonfire_proto::Token;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::app::{App, Input, MembershipChange};
@@ -46,10 +47,9 @@ fn members_after_join(
     }
 
     if nodes.addresses.len() > addresses.len() + 1 {
-        let all: Vec<&str> = nodes.addresses.values().map(String::as_str).collect();
         return Err(format!(
             "this would replace more than one of the coordinators {}: list the others in --join, and replace one at a time",
-            all.join(",")
+            nodes.addresses.values().join(",")
         ));
     }
 
@@ -66,8 +66,7 @@ fn members_after_removal(nodes: &Coordinators, address: &str) -> Result<Membersh
     addresses.retain(|_, member| member != address);
 
     if addresses.len() == nodes.addresses.len() {
-        let all: Vec<&str> = nodes.addresses.values().map(String::as_str).collect();
-        let all = all.join(",");
+        let all = nodes.addresses.values().join(",");
         return Err(format!("{address} is none of the coordinators {all}"));
     }
 

@@ -4,10 +4,9 @@
 use std::path::Path;
 
 use bonfire_proto::Token;
-use tokio::task::JoinSet;
 
 use super::bootstrap::PeerStatus;
-use super::requests::{PeerError, get_json};
+use super::requests::{PeerError, request_statuses};
 use crate::config::error::StartError;
 use crate::replication::group::stored_nodes;
 
@@ -18,13 +17,13 @@ pub(super) async fn check_majority_is_lost(data: &Path, token: &Token) -> Result
         return Ok(());
     };
 
-    let mut requests = JoinSet::new();
-    for (_, address) in group.others() {
-        let address = address.clone();
-        let token = token.clone();
-        requests.spawn(async move { is_in_group(&address, &token).await.then_some(address) });
+    let requests = request_statuses(group.others().map(|(_, address)| address), token);
+    let mut running = Vec::new();
+    for (address, status) in requests.join_all().await {
+        if is_in_group(status) {
+            running.push(address);
+        }
     }
-    let mut running: Vec<String> = requests.join_all().await.into_iter().flatten().collect();
     running.sort();
 
     let has_majority = 2 * (running.len() + 1) > group.addresses.len();
@@ -35,8 +34,8 @@ pub(super) async fn check_majority_is_lost(data: &Path, token: &Token) -> Result
 }
 
 /// A replacement with a new data directory belongs to no group yet, and has nothing to lose.
-async fn is_in_group(address: &str, token: &Token) -> bool {
-    match get_json::<PeerStatus>(address, token, "/v1/peers").await {
+fn is_in_group(status: Result<PeerStatus, PeerError>) -> bool {
+    match status {
         Ok(status) => !status.addresses.is_empty(),
         // The token may have been replaced while this coordinator was stopped.
         Err(PeerError::OtherToken | PeerError::OtherRelease(_) | PeerError::WaitsForUpgrade) => {

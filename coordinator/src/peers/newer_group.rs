@@ -9,12 +9,11 @@ use std::time::Duration;
 
 use bonfire_proto::Token;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 use super::bootstrap::PeerStatus;
 use super::interface::PeerServer;
 use super::no_leader::why_no_leader;
-use super::requests::{PeerError, get_json};
+use super::requests::{PeerError, request_statuses};
 
 /// Time between two checks of a coordinator without a leader.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -93,15 +92,7 @@ pub(super) async fn wait_for(
 async fn ask_all(peer_server: &PeerServer, token: &Token) -> Answers {
     let nodes = peer_server.nodes();
     let addresses: BTreeSet<&String> = nodes.addresses.values().chain(peer_server.join()).collect();
-    let mut requests = JoinSet::new();
-    for address in addresses {
-        let address = address.clone();
-        let token = token.clone();
-        requests.spawn(async move {
-            let status = get_json::<PeerStatus>(&address, &token, "/v1/peers").await;
-            (address, status)
-        });
-    }
+    let mut requests = request_statuses(addresses, token);
 
     let mut answers = Answers::default();
     while let Some(Ok((address, status))) = requests.join_next().await {

@@ -12,7 +12,9 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
 
+use super::bootstrap::PeerStatus;
 use crate::replication::group::peer_address;
 
 /// Timeout for a response.
@@ -58,6 +60,23 @@ pub(super) async fn get_json<T: DeserializeOwned>(
         .await
         .map_err(|_| failed("no response"))??;
     serde_json::from_slice(&body).map_err(failed)
+}
+
+/// Asks several coordinators for their status at once. Each answer comes with its address.
+pub(super) fn request_statuses<'a>(
+    addresses: impl IntoIterator<Item = &'a String>,
+    token: &Token,
+) -> JoinSet<(String, Result<PeerStatus, PeerError>)> {
+    let mut requests = JoinSet::new();
+    for address in addresses {
+        let address = address.clone();
+        let token = token.clone();
+        requests.spawn(async move {
+            let status = get_json(&address, &token, "/v1/peers").await;
+            (address, status)
+        });
+    }
+    requests
 }
 
 /// Sends JSON to another coordinator.

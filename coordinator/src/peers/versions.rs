@@ -15,11 +15,10 @@ use bonfire_proto::Token;
 use bonfire_proto::client::{Cause, NO_LEADER};
 use http::{HeaderValue, StatusCode};
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::bootstrap::PeerStatus;
-use super::requests::{PeerError, VERSION_HEADER, WAITS_FOR_UPGRADE, get_json};
+use super::requests::{PeerError, VERSION_HEADER, WAITS_FOR_UPGRADE, request_statuses};
 use crate::access::tls::Encryption;
 use crate::api::http::{unavailable, without_leader};
 use crate::config::CoordinatorConfig;
@@ -115,15 +114,7 @@ async fn poll_until_majority(nodes: &Coordinators, join: &[String], token: &Toke
     let addresses: BTreeSet<&String> = nodes.addresses.values().chain(join).collect();
     let mut last_logged = String::new();
     loop {
-        let mut requests = JoinSet::new();
-        for address in &addresses {
-            let address = (*address).clone();
-            let token = token.clone();
-            requests.spawn(async move {
-                let status = get_json(&address, &token, "/v1/peers").await;
-                (address, status)
-            });
-        }
+        let mut requests = request_statuses(addresses.iter().copied(), token);
 
         // Decide after each answer, so that a coordinator that hangs delays nothing.
         let mut answers = Answers::new();

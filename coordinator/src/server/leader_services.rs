@@ -488,14 +488,9 @@ async fn seal_segments(
     context: Context,
     mut stored_segments: mpsc::UnboundedReceiver<StoredSegment>,
 ) {
-    loop {
-        let segment = tokio::select! {
-            () = context.stop.cancelled() => return,
-            segment = stored_segments.recv() => segment,
-        };
-        let Some(StoredSegment { journal, blob }) = segment else {
-            return;
-        };
+    let stop = &context.stop;
+    while let Some(Some(segment)) = stop.run_until_cancelled(stored_segments.recv()).await {
+        let StoredSegment { journal, blob } = segment;
 
         let is_copied = match &context.replicator {
             Some(replicator) => {

@@ -26,10 +26,8 @@ pub(super) fn admit(
         | Write::CreateRun(NewRun { tags, .. })
         | Write::CreateLoggedModel { tags, .. }
         | Write::Model(ModelWrite::Create { tags, .. }) => {
-            let key = OWNER_TAG.to_owned();
-            let value = submitter.name.clone();
-            tags.retain(|tag| tag.key != key);
-            tags.push(Pair { key, value });
+            tags.retain(|tag| tag.key != OWNER_TAG);
+            tags.push(Pair::new(OWNER_TAG, &submitter.name));
             None
         }
         Write::TagExperiment { id, .. } => Some(Owned::Experiment(*id)),

@@ -15,6 +15,7 @@ use bonfire_domain::view::{
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::client::{ClientError, Fleet, Watch};
 use bonfire_proto::wire::ControlSweep;
+use itertools::Itertools;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -105,8 +106,8 @@ pub fn trial_path(trial: &str) -> Result<String, Error> {
         !name.is_empty() && !name.contains('/') && number.parse::<u32>().is_ok()
     });
     if is_short_name(trial) || is_numbered {
-        let parts: Vec<String> = trial.split('/').map(escape).collect();
-        return Ok(format!("/v1/trials/{}", parts.join("/")));
+        let path = trial.split('/').map(escape).join("/");
+        return Ok(format!("/v1/trials/{path}"));
     }
     let error = SelectError::NotATrial {
         text: trial.to_owned(),
@@ -124,6 +125,7 @@ fn is_short_name(trial: &str) -> bool {
 /// # Errors
 /// Invalid for any other text.
 pub fn checkpoint_path(checkpoint: &str, best: bool) -> Result<String, Error> {
+    let query = if best { "?best" } else { "" };
     let (trial, step) = match checkpoint.rsplit_once('@') {
         Some((trial, step)) => (trial, Some(step)),
         None => (checkpoint, None),
@@ -132,14 +134,10 @@ pub fn checkpoint_path(checkpoint: &str, best: bool) -> Result<String, Error> {
         .ok()
         .and_then(|path| path.strip_prefix("/v1/trials/").map(str::to_owned));
     match (name, step, step.is_none_or(|s| s.parse::<u64>().is_ok())) {
-        (Some(name), None, _) => Ok(format!(
-            "/v1/checkpoints/{name}{}",
-            if best { "?best" } else { "" }
-        )),
-        (Some(name), Some(_), _) if checkpoint.ends_with(EARLIER_SUFFIX) => Ok(format!(
-            "/v1/checkpoints/{name}{EARLIER_SUFFIX}{}",
-            if best { "?best" } else { "" }
-        )),
+        (Some(name), None, _) => Ok(format!("/v1/checkpoints/{name}{query}")),
+        (Some(name), Some(_), _) if checkpoint.ends_with(EARLIER_SUFFIX) => {
+            Ok(format!("/v1/checkpoints/{name}{EARLIER_SUFFIX}{query}"))
+        }
         (Some(name), Some(step), true) => Ok(format!("/v1/checkpoints/{name}@{step}")),
         _ => {
             let error = SelectError::NotACheckpoint {
@@ -275,11 +273,9 @@ pub async fn metrics(
     keys: &[String],
 ) -> Result<Pieces<MetricPoint>, Error> {
     let trial = trial_path(&resolve_trial(fleet, trial).await?)?;
-    let keys: Vec<String> = keys
-        .iter()
-        .map(|key| format!("key={}", escape(key)))
-        .collect();
-    Pieces::open(fleet, &format!("{trial}/metrics?{}", keys.join("&"))).await
+    let parameter = |key: &String| format!("key={}", escape(key));
+    let query = keys.iter().map(parameter).join("&");
+    Pieces::open(fleet, &format!("{trial}/metrics?{query}")).await
 }
 
 /// The last value of each metric, for all trials of a sweep.

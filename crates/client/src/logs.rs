@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bonfire_proto::client::Fleet;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
@@ -50,14 +51,11 @@ impl LogReader {
                 .insert(trial_path(&resolve_trial(fleet, trial).await?)?),
         };
 
-        let positions: Vec<_> = self
-            .last_lines
-            .iter()
-            .map(|(attempt, line)| format!("{attempt}:{line}"))
-            .collect();
+        let position = |(attempt, line)| format!("{attempt}:{line}");
+        let positions = self.last_lines.iter().map(position).join(",");
         // At least one line of each attempt, for its position.
         let query = self.tail.map_or_else(
-            || format!("after={}", positions.join(",")),
+            || format!("after={positions}"),
             |count| format!("tail={}", count.max(1)),
         );
         let mut lines: Vec<LogEntry> = get(fleet, &format!("{path}/logs?{query}")).await?;

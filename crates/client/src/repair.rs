@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bonfire_domain::placement::gpu_id;
 use bonfire_domain::view::selector;
 use bonfire_domain::view::{FleetDocument, HoldDocument, UnsavedDocument, WorkerDocument};
+use itertools::Itertools;
 
 use crate::Error;
 
@@ -93,10 +94,8 @@ impl Target<'_> {
         if let Some(found) = all.iter().find(|one| one.id == self.worker) {
             return Ok(found.clone());
         }
-        let mut names: Vec<&str> = all.iter().map(|one| one.worker.as_str()).collect();
-        names.sort_unstable();
-        names.dedup();
-        let name = selector::worker_name(self.worker, names.into_iter()).map_err(|error| {
+        let names = all.iter().map(|one| one.worker.as_str()).sorted().dedup();
+        let name = selector::worker_name(self.worker, names).map_err(|error| {
             if error.is_wrong_request() {
                 Error::invalid(error.to_string())
             } else {
@@ -145,15 +144,14 @@ impl Target<'_> {
             let is_shared =
                 |device: &String| gpu_id(&other.labels, device).is_some_and(|id| ids.contains(id));
             let devices = other.devices.iter();
-            let mut shared: Vec<&str> = devices
+            let shared: Vec<&String> = devices
                 .filter(|device| is_shared(device) && is_open(device))
-                .map(String::as_str)
+                .dedup()
                 .collect();
-            shared.dedup();
 
             if !shared.is_empty() {
                 let name = &other.worker;
-                let gpus = shared.join(", ");
+                let gpus = shared.iter().join(", ");
                 warnings.push(format!(
                     "the worker {name} shares {gpus}, and still starts trials there; for a repair, run this command also for {name}"
                 ));

@@ -1,9 +1,11 @@
 //! Formats numbers, durations, sizes and parameters for users.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 pub use bonfire_domain::spec::parse_duration;
 pub use bonfire_domain::view::figures::{number, seconds};
+use itertools::Itertools;
 use serde_json::Value;
 
 /// Epochs with at most two decimals. They are rounded down, so that an unfinished epoch does not
@@ -36,20 +38,13 @@ pub fn bytes(bytes: u64) -> String {
 /// the same.
 pub fn parameters(parameters: &BTreeMap<String, Value>) -> String {
     let short = |name: &str| name.rsplit('.').next().unwrap_or(name).to_owned();
-    let mut uses: BTreeMap<String, u32> = BTreeMap::new();
-    for name in parameters.keys() {
-        *uses.entry(short(name)).or_default() += 1;
-    }
+    let uses = parameters.keys().counts_by(|name| short(name));
     let word = |(name, value): (&String, &Value)| {
         let last = short(name);
-        let name = if uses.get(&last) == Some(&1) {
-            &last
-        } else {
-            name
-        };
+        let name = if uses[&last] == 1 { &last } else { name };
         format!("{name}={}", self::value(value))
     };
-    parameters.iter().map(word).collect::<Vec<_>>().join(" ")
+    parameters.iter().map(word).join(" ")
 }
 
 /// A JSON value without quotes.
@@ -77,6 +72,11 @@ pub fn cut(text: &str, width: usize) -> String {
     }
     let start: String = text.chars().take(width.saturating_sub(1)).collect();
     format!("{}…", start.trim_end())
+}
+
+/// Names with commas between them, cut to a length that suits a message.
+pub fn list(names: impl IntoIterator<Item: Display>) -> String {
+    cut(&names.into_iter().join(", "), 200)
 }
 
 /// Length of `/` and the number of a trial, which identify it in a list.
@@ -157,8 +157,7 @@ pub fn wrap(parts: &[String], between: &str, width: usize) -> String {
             _ => lines.push(part.clone()),
         }
     }
-    let lines: Vec<String> = lines.iter().map(|line| cut(line, width)).collect();
-    lines.join("\n")
+    lines.iter().map(|line| cut(line, width)).join("\n")
 }
 
 /// Quotes a word for a shell, if necessary.

@@ -214,15 +214,19 @@ pub(crate) fn decode_snapshot(mut reader: &[u8]) -> Result<Snapshot, DecodeError
         return Err(DecodeError::Malformed("unexpected bytes at the end"));
     }
 
+    Ok(new_snapshot(index, term, conf_state, data))
+}
+
+pub(crate) fn new_snapshot(index: u64, term: u64, voters: ConfState, state: Vec<u8>) -> Snapshot {
     let mut snapshot = Snapshot {
-        data: data.into(),
+        data: state.into(),
         ..Snapshot::default()
     };
     let metadata = snapshot.mut_metadata();
     metadata.index = index;
     metadata.term = term;
-    metadata.set_conf_state(conf_state);
-    Ok(snapshot)
+    metadata.set_conf_state(voters);
+    snapshot
 }
 
 /// Removes bytes from the start of a slice and returns them.

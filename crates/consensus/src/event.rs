@@ -171,17 +171,10 @@ impl SnapshotFile {
     ///
     /// - `index`: last index that is included in the state.
     pub fn beginning(index: u64, voters: &[u64], state: Vec<u8>) -> SnapshotFile {
-        let mut snapshot = Snapshot {
-            data: state.into(),
-            ..Snapshot::default()
-        };
         let mut voters = voters.to_vec();
         voters.sort_unstable();
-        let metadata = snapshot.mut_metadata();
-        metadata.index = index.max(1);
-        metadata.term = 1;
-        metadata.set_conf_state(ConfState::from((voters, Vec::new())));
-        SnapshotFile(snapshot)
+        let voters = ConfState::from((voters, Vec::new()));
+        SnapshotFile(encode::new_snapshot(index.max(1), 1, voters, state))
     }
 
     /// The last index in the snapshot.

@@ -26,11 +26,11 @@ use bonfire_spec::dataset::ENCODED;
 use bonfire_spec::dates::DateFormat;
 use bonfire_spec::excerpt;
 use bonfire_spec::spec::ColumnKind;
+use itertools::Itertools;
 use serde_json::Value;
 
 pub(crate) use self::encoded::{ImageReadOptions, file_names, find_file, is_image_struct};
 pub(crate) use self::infer::SchemaInference;
-pub(crate) use self::profile::is_bytes;
 use self::values::InvalidRows;
 pub use self::values::bytes_as_text;
 pub(crate) use self::values::{as_text, json_text, text_as_number};
@@ -70,6 +70,27 @@ pub(crate) enum NumberFormat {
 }
 
 impl ColumnPlan {
+    /// A plan for one value per row, with none of the flags set.
+    pub fn new(
+        name: String,
+        kind: ColumnKind,
+        number_format: NumberFormat,
+        nulls: Arc<NullValues>,
+    ) -> ColumnPlan {
+        ColumnPlan {
+            name,
+            kind,
+            width: 1,
+            forced: false,
+            is_for_model: false,
+            takes_truth_values: false,
+            has_byte_pixels: false,
+            number_format,
+            dates: false,
+            nulls,
+        }
+    }
+
     pub fn is_encoded(&self) -> bool {
         self.width == ENCODED
     }
@@ -294,13 +315,8 @@ fn set_type(name: &str, kind: &str) -> String {
 /// the `others` that are needed, too.
 fn set_nulls(text: &str, others: &BTreeSet<String>) -> String {
     let texts = std::iter::once(text.trim()).chain(others.iter().map(String::as_str));
-    let list: Vec<_> = texts
-        .clone()
-        .map(|text| Value::from(text).to_string())
-        .collect();
-    let flags: Vec<_> = texts.map(|text| flag("--null-value", text, "")).collect();
-    let list = list.join(", ");
-    let flags = flags.join(" ");
+    let list = texts.clone().map(Value::from).join(", ");
+    let flags = texts.map(|text| flag("--null-value", text, "")).join(" ");
     format!("set data.null_values: [{list}] (with init or dataset add: {flags})")
 }
 

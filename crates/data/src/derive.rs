@@ -221,18 +221,19 @@ impl VersionWriter {
         out: &Path,
     ) -> Result<VersionWriter, DataError> {
         let nulls = Arc::new(NullValues::new(None));
+        let format = NumberFormat::Number(Decimal::Point);
         let plan = |(column, field): (&Column, &Arc<crate::arrow::datatypes::Field>)| ColumnPlan {
-            name: field.name().clone(),
-            kind: column.kind,
             width: column.width,
             forced: true,
-            is_for_model: false,
-            takes_truth_values: false,
             dates: column.dates,
             has_byte_pixels: *field.data_type()
                 == DataType::FixedSizeBinary(i32::try_from(column.width).unwrap_or_default()),
-            number_format: NumberFormat::Number(Decimal::Point),
-            nulls: Arc::clone(&nulls),
+            ..ColumnPlan::new(
+                field.name().clone(),
+                column.kind,
+                format,
+                Arc::clone(&nulls),
+            )
         };
         let schema = Schema::of(columns.iter().zip(schema.fields()).map(plan).collect());
         Ok(VersionWriter {

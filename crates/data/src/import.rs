@@ -32,6 +32,16 @@ pub enum Progress {
     Rows { done: u64, total: Option<u64> },
 }
 
+impl Progress {
+    /// Passes this to the caller's function, which cancels the work by returning false.
+    pub(crate) fn report(
+        self,
+        progress: &mut dyn FnMut(Progress) -> bool,
+    ) -> Result<(), DataError> {
+        progress(self).ok_or(DataError::Cancelled)
+    }
+}
+
 /// Reads a source as a stream and writes it as a dataset version. Also returns its assumptions and
 /// the rows that it skipped.
 ///
@@ -208,11 +218,7 @@ fn report(
 ) -> Result<(), DataError> {
     let done = rows.log().bytes();
     let total = Some(rows.bytes_total);
-    if progress(Progress::Bytes { done, total }) {
-        Ok(())
-    } else {
-        Err(DataError::Cancelled)
-    }
+    Progress::Bytes { done, total }.report(progress)
 }
 
 fn infer_from_block(

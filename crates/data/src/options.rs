@@ -86,11 +86,7 @@ impl ImportOptions {
             dates: time.chain(data.date_columns()).cloned().collect(),
             refuses_impossible_dates: data.has_dates_version_2(),
             types: data.types.clone(),
-            texts: BTreeSet::new(),
-            lists: BTreeSet::new(),
-            refuses_new_columns: false,
             reading: data.reading.clone(),
-            default_decimal: None,
             label: data.label.clone(),
             image: data.image.as_ref().map(|image| image.column.clone()),
             needs_images: data
@@ -101,9 +97,8 @@ impl ImportOptions {
             features,
             drop: data.drop.clone(),
             named: named.cloned().collect(),
-            unreadable_max: None,
             keeps_lines: data.label.is_none(),
-            is_for_program: false,
+            ..ImportOptions::default()
         }
     }
 

@@ -116,11 +116,8 @@ fn check_jpeg(bytes: &[u8]) -> Result<(), String> {
         };
         rest = rest.get(length..).unwrap_or_default();
     }
-    if rest.windows(2).rev().any(|pair| pair == END_OF_IMAGE) {
-        Ok(())
-    } else {
-        Err("the JPEG image is cut off".to_owned())
-    }
+    let has_end = rest.windows(2).rev().any(|pair| pair == END_OF_IMAGE);
+    has_end.ok_or_else(|| "the JPEG image is cut off".to_owned())
 }
 
 fn on_white(image: DynamicImage) -> RgbImage {

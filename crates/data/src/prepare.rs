@@ -209,12 +209,6 @@ fn report(
     done: u64,
     total: u64,
 ) -> Result<(), DataError> {
-    if progress(Progress::Rows {
-        done,
-        total: Some(total),
-    }) {
-        Ok(())
-    } else {
-        Err(DataError::Cancelled)
-    }
+    let total = Some(total);
+    Progress::Rows { done, total }.report(progress)
 }

@@ -384,10 +384,7 @@ impl ColumnStatistics {
 
 /// Shortens a long value to its beginning and its digest.
 fn abbreviate(text: &str) -> String {
-    let mut end = VALUE_BYTES_MAX / 2;
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
+    let end = text.floor_char_boundary(VALUE_BYTES_MAX / 2);
     format!(
         "{}... {}",
         &text[..end],

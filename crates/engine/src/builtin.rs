@@ -25,7 +25,7 @@ pub fn build(config: &TrainerConfig<'_>) -> Result<AnyTrainer, TrainError> {
         return build_network(config).map(AnyTrainer::Gradients);
     };
     let (_, loss_function) = prepare(config)?;
-    let inputs = feature_count(config.input).map_err(refusal(config))?;
+    let inputs = feature_count(config.input).map_err(|problem| config.refuse(problem))?;
     let booster = Booster::new(*trees, config.spec, inputs, loss_function);
     Ok(AnyTrainer::Rounds(Box::new(booster)))
 }
@@ -36,7 +36,7 @@ pub fn build(config: &TrainerConfig<'_>) -> Result<AnyTrainer, TrainError> {
 /// Those of [`build`]; [`TrainError::Unsupported`] for trees.
 pub fn build_network(config: &TrainerConfig<'_>) -> Result<Box<dyn GradientTrainer>, TrainError> {
     let (device, loss_function) = prepare(config)?;
-    let refuse = refusal(config);
+    let refuse = |problem| config.refuse(problem);
     let outputs = loss_function.outputs();
     Ok(match &config.spec.model {
         ModelSpec::Trees(_) => {
@@ -137,7 +137,7 @@ pub fn build_network(config: &TrainerConfig<'_>) -> Result<Box<dyn GradientTrain
 /// Opens the device, and checks what all models need.
 fn prepare(config: &TrainerConfig<'_>) -> Result<(Device, LossFunction), TrainError> {
     let device = device::open(&config.device)?;
-    let refuse = refusal(config);
+    let refuse = |problem| config.refuse(problem);
     if config.spec.train.engine == EngineSpec::Torch && !device::HAS_TORCH {
         return Err(refuse("this worker was built without LibTorch".to_owned()));
     }
@@ -147,12 +147,6 @@ fn prepare(config: &TrainerConfig<'_>) -> Result<(Device, LossFunction), TrainEr
         .map_err(refuse)?;
     check_layers(&config.spec.model, config.input, loss_function.outputs()).map_err(refuse)?;
     Ok((device, loss_function))
-}
-
-/// Turns a problem into the error of the spec's model.
-fn refusal(config: &TrainerConfig<'_>) -> impl Fn(String) -> TrainError + Copy + use<> {
-    let model = config.spec.model.kind();
-    move |problem| TrainError::Unsupported { model, problem }
 }
 
 /// Number of features in a row.
@@ -183,11 +177,8 @@ fn context_length(input: &InputShape) -> Result<usize, String> {
 }
 
 fn check_dropout(dropout: f64) -> Result<(), String> {
-    if (0.0..1.0).contains(&dropout) {
-        Ok(())
-    } else {
-        Err(format!("dropout {dropout} is not in 0..1"))
-    }
+    let is_valid = (0.0..1.0).contains(&dropout);
+    is_valid.ok_or_else(|| format!("dropout {dropout} is not in 0..1"))
 }
 
 /// Checks the sizes of the layers.

@@ -130,10 +130,7 @@ pub(crate) fn build_named(
     let build = registry()
         .get(name)
         .copied()
-        .ok_or_else(|| TrainError::Unsupported {
-            model: "custom",
-            problem: format!("this worker has no model {name:?}"),
-        })?;
+        .ok_or_else(|| config.refuse(format!("this worker has no model {name:?}")))?;
     build(config, loss_function, device)
 }
 
@@ -142,10 +139,7 @@ fn build<M: Model>(
     loss_function: LossFunction,
     device: Device,
 ) -> Result<Box<dyn GradientTrainer>, TrainError> {
-    let refuse = |problem| TrainError::Unsupported {
-        model: "custom",
-        problem,
-    };
+    let refuse = |problem| config.refuse(problem);
     let ModelSpec::Custom { options, .. } = &config.spec.model else {
         return Err(refuse("the spec has another model".to_owned()));
     };

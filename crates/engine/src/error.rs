@@ -1,6 +1,7 @@
 //! Errors of this crate. The caller decides who is to blame: the user, the machine or the program.
 
 use bonfire_collective::ReduceError;
+use safetensors::Dtype;
 
 /// Why a trainer cannot be built, or has failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -70,4 +71,30 @@ pub enum DeviceError {
     /// `sizes`: what was needed, and what the GPU has.
     #[error("{sizes}")]
     OutOfMemory { sizes: String },
+}
+
+impl SavedError {
+    pub(crate) fn format(part: &'static str, problem: impl ToString) -> SavedError {
+        let problem = problem.to_string();
+        SavedError::Format { part, problem }
+    }
+
+    pub(crate) fn missing(part: &'static str, name: &str) -> SavedError {
+        let name = name.to_owned();
+        SavedError::Missing { part, name }
+    }
+
+    pub(crate) fn shape(
+        part: &'static str,
+        name: &str,
+        found: (Dtype, &[usize]),
+        expected: (Dtype, &[usize]),
+    ) -> SavedError {
+        SavedError::Shape {
+            part,
+            name: name.to_owned(),
+            found: format!("{:?} {:?}", found.0, found.1),
+            expected: format!("{:?} {:?}", expected.0, expected.1),
+        }
+    }
 }

@@ -38,9 +38,12 @@ use crate::kernels::{cast, cast_parameters, dropout, has_vectors, linear};
 use crate::metrics::loss_function::LossFunction;
 use crate::networks::module::replace_floats;
 use crate::networks::net::{BODY, Net, NetInput, Pass};
-use crate::numbers::shapes::{check_length, width};
+use crate::numbers::shapes::{check_input_length, width};
 use crate::train::choose::build_trainer;
 use crate::train::trainer::{GradientTrainer, TrainerConfig};
+
+/// Number of input values for which features are computed at a time: 8 images of 224 by 224 pixels.
+const VALUES_AT_ONCE: usize = 8 * 3 * 224 * 224;
 
 /// A kind of published networks. Its outputs are the features of each row.
 trait Body: Net + ModuleDisplay + Sync {
@@ -53,7 +56,7 @@ trait Body: Net + ModuleDisplay + Sync {
         shape
     }
 
-    /// The features of rows, for which no gradients are needed.
+    /// The features of rows, for which no gradients are needed. The default is for images.
     ///
     /// - `scale`: how many times as many rows as on the CPU are computed at a time.
     /// - `compute`: a forward pass over some of the rows.
@@ -62,7 +65,17 @@ trait Body: Net + ModuleDisplay + Sync {
         row_width: usize,
         scale: usize,
         compute: &dyn Fn(BatchInput, usize) -> Result<Vec<f32>, TrainError>,
-    ) -> Result<Vec<f32>, TrainError>;
+    ) -> Result<Vec<f32>, TrainError> {
+        let BatchInput::Values(values) = input else {
+            return compute(input.clone(), 0); // which says what is wrong
+        };
+        let mut features = Vec::new();
+        for images in values.chunks(row_width * scale * VALUES_AT_ONCE.div_ceil(row_width)) {
+            let rows = images.len() / row_width;
+            features.extend(compute(BatchInput::Values(images.to_vec()), rows)?);
+        }
+        Ok(features)
+    }
 }
 
 /// An architecture, whichever form it is stored in.
@@ -82,11 +95,8 @@ impl Layers<'_> {
             Architecture::Bert(sizes) => Layers::Encoder(sizes.into()),
             Architecture::Encoder(sizes) => Layers::Encoder(sizes.clone()),
             Architecture::Decoder(_) => {
-                let problem = "a language model computes no features".to_owned();
-                return Err(SavedError::Format {
-                    part: published::PART,
-                    problem,
-                });
+                let problem = "a language model computes no features";
+                return Err(SavedError::format(published::PART, problem));
             }
         })
     }
@@ -161,13 +171,10 @@ pub(crate) fn build(
     loss_function: LossFunction,
     device: Device,
 ) -> Result<Box<dyn GradientTrainer>, TrainError> {
-    let network = model
-        .network
-        .as_ref()
-        .ok_or_else(|| TrainError::Unsupported {
-            model: "pretrained",
-            problem: "its files were not uploaded; submit the spec with bonfire run".to_owned(),
-        })?;
+    let Some(network) = &model.network else {
+        let problem = "its files were not uploaded; submit the spec with bonfire run";
+        return Err(config.refuse(problem.to_owned()));
+    };
     if let Some(sizes) = config.spec.model.decoder() {
         let lora = config.spec.model.lora();
         let parameters = lora.map_or(Parameters::All, Parameters::NewAdapters);
@@ -227,12 +234,7 @@ fn open_decoder(
     if device::is_cpu(device) {
         check_processor()?;
     }
-    let format = half::format(config.spec.train.precision, device);
-    let format = format.map_err(|problem| TrainError::Unsupported {
-        model: config.spec.model.kind(),
-        problem,
-    })?;
-    let format = format.unwrap_or(FloatDType::F32);
+    let format = config.half_format(device)?.unwrap_or(FloatDType::F32);
     Ok(Decoder::open(sizes, file, parameters, format, device)?)
 }
 
@@ -321,11 +323,7 @@ impl Frozen {
         };
         Frozen(Box::new(move |input, rows| {
             let invalid = |problem| TrainError::Batch { rows, problem };
-            let length = match input {
-                BatchInput::Values(values) => values.len(),
-                BatchInput::Tokens(tokens) => tokens.len(),
-            };
-            check_length("input", length, rows, width(&shape)).map_err(invalid)?;
+            check_input_length(input, rows, width(&shape)).map_err(invalid)?;
             B::features(input, width(&shape), scale, &|input, rows| {
                 let mut input = B::Input::on(&device, input, rows, &shape).map_err(invalid)?;
                 if let Some(format) = format {

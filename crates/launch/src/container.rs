@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use nix::unistd::{Gid, getgroups};
+
 use self::image::Image;
 use crate::container::runtime::{Engine, Runtime};
 use crate::locked_memory;
@@ -244,11 +246,8 @@ impl Container<'_> {
 }
 
 /// The supplementary groups of this process.
-fn own_groups() -> Vec<String> {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("Groups:"));
-    let ids = line.unwrap_or_default().split_whitespace();
-    ids.map(str::to_owned).collect()
+fn own_groups() -> Vec<Gid> {
+    getgroups().unwrap_or_default()
 }
 
 fn is_amd(gpu: &str) -> bool {

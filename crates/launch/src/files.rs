@@ -1,20 +1,24 @@
-//! Digests of files, and the deletion of folders.
+//! Digests of files, and the listing and deletion of folders.
 
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 
 pub fn blob_of(path: &Path) -> io::Result<BlobRef> {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update_reader(File::open(path)?)?;
-    Ok(BlobRef {
-        digest: Digest(*hasher.finalize().as_bytes()),
-        bytes: hasher.count(),
-    })
+    File::open(path).and_then(bonfire_store::blob_of)
+}
+
+/// The entries of a folder, in no particular order. What cannot be read is left out.
+pub fn entries_in(folder: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten()
+}
+
+/// The paths of [`entries_in`].
+pub fn paths_in(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    entries_in(folder).map(|entry| entry.path())
 }
 
 /// Deletes a folder, if it exists.
@@ -43,7 +47,7 @@ pub fn remove_all(folder: &Path) -> io::Result<()> {
 /// Does not follow links. Errors show when the folder is deleted.
 fn make_writable(folder: &Path) {
     let _ = fs::set_permissions(folder, Permissions::from_mode(0o700));
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in entries_in(folder) {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             make_writable(&entry.path());
         }

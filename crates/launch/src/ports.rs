@@ -73,6 +73,15 @@ fn claim(port: u16) -> io::Result<PortClaim> {
     Ok(PortClaim { _socket })
 }
 
+/// A host as it is written before a port: with brackets around an IPv6 address.
+pub fn bracketed(host: &str) -> String {
+    if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host.to_owned()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -330,7 +330,7 @@ impl ProgramSupervisor<'_> {
 
         // For example, the agent has killed the program at `limits.no_progress`.
         if code != Some(0) && !self.running.is_past_rung() {
-            self.running.reports.interrupt_evaluation();
+            self.running.reports.evaluations.interrupt();
         }
 
         if code == Some(0) && !is_signalled {

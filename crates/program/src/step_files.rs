@@ -2,13 +2,13 @@
 //! files with what it finds later.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use bonfire_domain::model::arguments::{InputPlaceholders, command_of};
 use bonfire_domain::model::step_files::{FileReport, LISTED_MAX, OutputsInPlace, path_in};
 use bonfire_domain::spec::{Program, Spec};
+use bonfire_launch::files::paths_in;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
 use bonfire_store::listing::{list, list_project, listed_paths, named_paths, paths_in_env, stamp};
@@ -193,11 +193,8 @@ fn glance(root: &str) -> Option<Glance> {
     let mut paths = vec![PathBuf::from(root)];
     let mut next = 0;
     while paths.len() <= FOLDER_FILES_MAX {
-        let entries = fs::read_dir(paths.get(next)?)
-            .into_iter()
-            .flatten()
-            .flatten();
-        paths.extend(entries.map(|entry| entry.path()).take(FOLDER_FILES_MAX));
+        let inner = paths_in(paths.get(next)?);
+        paths.extend(inner.take(FOLDER_FILES_MAX));
         next += 1;
     }
     let with_time = |path: PathBuf| {

@@ -56,9 +56,6 @@ pub fn name(what: &str, name: &str, max: usize) -> Result<(), RunsError> {
 pub fn id(what: &str, id: &str) -> Result<(), RunsError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
     let has_valid_start = id.starts_with(|c: char| c.is_ascii_alphanumeric());
-    if has_valid_start && id.len() <= 256 && id.chars().all(is_allowed) {
-        Ok(())
-    } else {
-        Err(invalid(format!("{id:?} is not a valid {what}")))
-    }
+    let is_valid = has_valid_start && id.len() <= 256 && id.chars().all(is_allowed);
+    is_valid.ok_or_else(|| invalid(format!("{id:?} is not a valid {what}")))
 }

@@ -113,13 +113,10 @@ fn day() -> i64 {
 /// # Errors
 /// [`RunsError::Database`].
 pub fn deployments(connection: &Connection) -> Result<Vec<Deployment>, RunsError> {
-    let mut statement = connection.prepare_cached("SELECT json FROM deployments ORDER BY name")?;
-    let found = statement.query_map([], |row| row.get::<_, String>(0))?;
-    let mut all = Vec::new();
-    for json in found {
-        all.extend(serde_json::from_str::<Deployment>(&json?).ok());
-    }
-    Ok(all)
+    let sql = "SELECT json FROM deployments ORDER BY name";
+    let found: Vec<String> = read::query_all(connection, sql, [], |row| row.get(0))?;
+    let parse = |json: &String| serde_json::from_str(json).ok();
+    Ok(found.iter().filter_map(parse).collect())
 }
 
 /// Refuses to rename or delete a model, or to delete one `version`, while a deployment serves it.

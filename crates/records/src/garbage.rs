@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::error::RunsError;
 use crate::model_files::is_model_file;
-use crate::read::{files_in, run_info};
+use crate::read::{files_in, query_all, run_info};
 use crate::{logged, trials};
 
 /// What can be removed, by id.
@@ -86,12 +86,10 @@ pub fn garbage(
                AND id NOT IN (SELECT experiment FROM runs WHERE id NOT IN (SELECT value FROM json_each(?2))) \
                AND id NOT IN (SELECT experiment FROM logged_models WHERE id NOT IN (SELECT value FROM json_each(?3))) \
                ORDER BY id";
-    let mut statement = connection.prepare(sql)?;
     let runs = json!(found.runs);
     let models = json!(found.models);
     let arguments = (before, runs.to_string(), models.to_string());
-    let experiments = statement.query_map(arguments, |row| row.get(0))?;
-    found.experiments = experiments.collect::<Result<_, _>>()?;
+    found.experiments = query_all(connection, sql, arguments, |row| row.get(0))?;
     Ok(found)
 }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::check;
 use crate::error::{RunsError, invalid, not_found};
-use crate::read::{Metric, Pair, pairs, query_json, query_one};
+use crate::read::{Metric, Pair, pairs, query_all, query_json, query_one};
 use crate::write::{find_active, put_tags};
 
 /// The tag of a run that lists the models which a client of MLflow 2 has logged.
@@ -84,8 +84,7 @@ pub(crate) fn find_location(connection: &Connection, id: &str) -> Result<String,
 fn metrics(connection: &Connection, id: &str) -> rusqlite::Result<Vec<Value>> {
     let sql = "SELECT key, value, time, step, nullif(dataset, ''), nullif(digest, ''), run \
                FROM logged_model_metrics WHERE owner = ?1 ORDER BY key, step, time";
-    let mut statement = connection.prepare_cached(sql)?;
-    let metrics = statement.query_map([id], |row| {
+    query_all(connection, sql, [id], |row| {
         let metric = Metric {
             key: row.get(0)?,
             value: row.get::<_, Option<f64>>(1)?.unwrap_or(f64::NAN),
@@ -98,8 +97,7 @@ fn metrics(connection: &Connection, id: &str) -> rusqlite::Result<Vec<Value>> {
         let mut metric = json!(metric);
         metric["run_id"] = json!(row.get::<_, String>(6)?);
         Ok(metric)
-    })?;
-    metrics.collect()
+    })
 }
 
 /// Adds the values that name a model to that model. An unknown model is no error, because imported

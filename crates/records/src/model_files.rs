@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use crate::error::RunsError;
+use crate::read::query_all;
 
 /// Whether a file is, or would be, a part of a registered version.
 ///
@@ -34,9 +35,7 @@ pub fn is_model_file(connection: &Connection, path: &str) -> Result<bool, RunsEr
 pub fn descriptions(connection: &Connection) -> Result<Vec<(String, String)>, RunsError> {
     let sql = "SELECT model || '@' || version, digest FROM versions \
                JOIN files ON path = replace(source, 'mlflow-artifacts:/', '') || '/model.json' ORDER BY model, version";
-    let mut statement = connection.prepare_cached(sql)?;
-    let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
-    Ok(rows.collect::<Result<_, _>>()?)
+    Ok(query_all(connection, sql, [], |row| row.try_into())?)
 }
 
 /// The files that `bonfire model register` has uploaded up to the time `before`, and that no
@@ -50,10 +49,8 @@ pub fn unused_model_files(
 ) -> Result<Vec<(String, u64)>, RunsError> {
     // A source may also be the whole address of the folder.
     let sql = "SELECT rtrim(substr(source, instr(source, '/registered/') + 1), '/') FROM versions";
-    let mut statement = connection.prepare_cached(sql)?;
-    let sources: BTreeSet<String> = statement
-        .query_map([], |row| row.get(0))?
-        .collect::<Result<_, _>>()?;
+    let sources = query_all(connection, sql, [], |row| row.get(0))?;
+    let sources: BTreeSet<String> = sources.into_iter().collect();
     // They are in `registered/NAME/DIGEST`, with 12 digits of the digest.
     let sql = "SELECT path, bytes FROM files WHERE path GLOB 'registered/*/????????????/*' AND time <= ?1";
     let mut statement = connection.prepare_cached(sql)?;

@@ -254,12 +254,11 @@ pub fn drifts(
     connection: &Connection,
     since: i64,
 ) -> Result<Vec<(String, i64, String, f64)>, RunsError> {
-    let mut statement =
-        connection.prepare_cached("SELECT DISTINCT model, version FROM spans WHERE time > ?1")?;
-    let found = statement.query_map([since - INTERVAL_MS], |row| Ok((row.get(0)?, row.get(1)?)))?;
+    let sql = "SELECT DISTINCT model, version FROM spans WHERE time > ?1";
+    let versions: Vec<(String, i64)> =
+        read::query_all(connection, sql, [since - INTERVAL_MS], |row| row.try_into())?;
     let mut all = Vec::new();
-    for pair in found {
-        let (model, version): (String, i64) = pair?;
+    for (model, version) in versions {
         let found = monitor_report(connection, &model, Some(version), since)?;
         for column in found.columns.into_iter().chain(found.predictions) {
             if let Some(drift) = column.drift {

@@ -1,9 +1,10 @@
 //! Who owns a run, a model or an experiment. It is in a tag, so it is set together with the rest,
 //! follows a new name, and can be searched.
 
-use rusqlite::{Connection, OptionalExtension};
+use rusqlite::Connection;
 
 use crate::error::RunsError;
+use crate::read::{query_all, query_one};
 
 /// The tag with the name of the owner's token.
 pub const OWNER_TAG: &str = "bonfire.owner";
@@ -48,9 +49,8 @@ impl Owned {
         let sql = format!(
             "SELECT t.value FROM {table} o LEFT JOIN {tags} t ON t.owner = o.{reference} AND t.key = ?2 WHERE o.{key} = ?1"
         );
-        let mut statement = connection.prepare_cached(&sql)?;
-        let owner = statement.query_row((name, OWNER_TAG), |row| row.get(0));
-        Ok(owner.optional()?.map(|owner| Ownership { owner }))
+        let owner = query_one(connection, &sql, (name, OWNER_TAG), |row| row.get(0))?;
+        Ok(owner.map(|owner| Ownership { owner }))
     }
 }
 
@@ -59,7 +59,6 @@ impl Owned {
 /// # Errors
 /// The database cannot be read.
 pub fn model_names(connection: &Connection) -> Result<Vec<String>, RunsError> {
-    let mut statement = connection.prepare_cached("SELECT name FROM models")?;
-    let names = statement.query_map([], |row| row.get(0))?;
-    Ok(names.collect::<Result<_, _>>()?)
+    let sql = "SELECT name FROM models";
+    Ok(query_all(connection, sql, [], |row| row.get(0))?)
 }

@@ -29,6 +29,15 @@ pub struct Pair {
     pub value: String,
 }
 
+impl Pair {
+    pub fn new(key: &str, value: &str) -> Pair {
+        Pair {
+            key: key.to_owned(),
+            value: value.to_owned(),
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 pub struct Metric {
     pub key: String,
@@ -158,6 +167,17 @@ pub(crate) fn query_one<T>(
     statement.query_row(parameters, read).optional()
 }
 
+/// All rows of a query.
+pub(crate) fn query_all<T>(
+    connection: &Connection,
+    sql: &str,
+    parameters: impl Params,
+    read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
+) -> rusqlite::Result<Vec<T>> {
+    let mut statement = connection.prepare_cached(sql)?;
+    statement.query_map(parameters, read)?.collect()
+}
+
 /// Reads a column with JSON. `None` if there is no such row, or its content is invalid.
 pub(crate) fn query_json<T: DeserializeOwned>(
     connection: &Connection,
@@ -211,14 +231,12 @@ pub(crate) fn pairs(
     owner: impl ToSql,
 ) -> rusqlite::Result<Vec<Pair>> {
     let sql = format!("SELECT key, value FROM {table} WHERE owner = ?1");
-    let mut statement = connection.prepare_cached(&sql)?;
-    let pairs = statement.query_map([owner], |row| {
+    query_all(connection, &sql, [owner], |row| {
         Ok(Pair {
             key: row.get(0)?,
             value: row.get(1)?,
         })
-    })?;
-    pairs.collect()
+    })
 }
 
 const RUN: &str =
@@ -271,10 +289,7 @@ pub fn children(connection: &Connection, parent: &str) -> Result<Vec<Run>, RunsE
         "{RUN} WHERE stage = 'active' AND number IN \
          (SELECT owner FROM run_tags WHERE key = 'mlflow.parentRunId' AND value = ?1) ORDER BY number"
     );
-    let mut statement = connection.prepare_cached(&sql)?;
-    let found: Vec<_> = statement
-        .query_map([parent], info)?
-        .collect::<Result<_, _>>()?;
+    let found = query_all(connection, &sql, [parent], info)?;
     let read = |(info, number)| read_run(connection, info, number);
     found.into_iter().map(read).collect()
 }
@@ -288,28 +303,23 @@ pub(crate) fn run_by_number(connection: &Connection, number: SqlValue) -> Result
 /// Reads the parameters, metrics, tags and links of a run.
 fn read_run(connection: &Connection, info: RunInfo, number: i64) -> Result<Run, RunsError> {
     let sql = "SELECT key, value, time, step FROM metrics WHERE owner = ?1";
-    let mut statement = connection.prepare_cached(sql)?;
-    let metrics = statement
-        .query_map([number], |row| {
-            let value: Option<f64> = row.get(1)?;
-            Ok(Metric {
-                key: row.get(0)?,
-                value: value.unwrap_or(f64::NAN),
-                time: row.get(2)?,
-                step: row.get(3)?,
-                ..Metric::default()
-            })
-        })?
-        .collect::<Result<_, _>>()?;
+    let metrics = query_all(connection, sql, [number], |row| {
+        let value: Option<f64> = row.get(1)?;
+        Ok(Metric {
+            key: row.get(0)?,
+            value: value.unwrap_or(f64::NAN),
+            time: row.get(2)?,
+            step: row.get(3)?,
+            ..Metric::default()
+        })
+    })?;
 
     let links = |kind: &str| -> rusqlite::Result<Vec<Value>> {
         let sql = "SELECT json FROM run_links WHERE run = ?1 AND kind = ?2";
-        let mut statement = connection.prepare_cached(sql)?;
-        let texts = statement.query_map((number, kind), |row| row.get::<_, String>(0))?;
-        let json = |text: rusqlite::Result<String>| {
-            Ok(serde_json::from_str(&text?).unwrap_or(Value::Null))
-        };
-        texts.map(json).collect()
+        query_all(connection, sql, (number, kind), |row| {
+            let text: String = row.get(0)?;
+            Ok(serde_json::from_str(&text).unwrap_or(Value::Null))
+        })
     };
     let inputs = links("input")?.into_iter();
     let (datasets, models): (Vec<Value>, Vec<Value>) =
@@ -430,9 +440,8 @@ pub fn files(connection: &Connection, folder: &str) -> Result<Vec<FileEntry>, Ru
 /// # Errors
 /// [`RunsError::Database`].
 pub fn digests(connection: &Connection) -> Result<Vec<String>, RunsError> {
-    let mut statement = connection.prepare("SELECT DISTINCT digest FROM files")?;
-    let digests = statement.query_map([], |row| row.get(0))?;
-    Ok(digests.collect::<Result<_, _>>()?)
+    let sql = "SELECT DISTINCT digest FROM files";
+    Ok(query_all(connection, sql, [], |row| row.get(0))?)
 }
 
 /// The files of a run.
@@ -452,8 +461,7 @@ pub fn files_in(connection: &Connection, location: &str) -> Result<Vec<LoggedFil
     let folder = location.trim_start_matches("mlflow-artifacts:/");
     let sql = "SELECT substr(path, length(?1) + 2), digest, bytes, time FROM files \
                WHERE path > ?1 || '/' AND path < ?1 || '0'";
-    let mut statement = connection.prepare_cached(sql)?;
-    let files = statement.query_map([folder], |row| {
+    let files = query_all(connection, sql, [folder], |row| {
         Ok(LoggedFile {
             name: row.get(0)?,
             digest: row.get(1)?,
@@ -461,5 +469,5 @@ pub fn files_in(connection: &Connection, location: &str) -> Result<Vec<LoggedFil
             time: row.get::<_, i64>(3)?.cast_unsigned(),
         })
     })?;
-    Ok(files.collect::<Result<_, _>>()?)
+    Ok(files)
 }

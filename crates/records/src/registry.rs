@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{RunsError, invalid, not_found};
 use crate::logged::find_location;
-use crate::read::{Pair, pairs, query_one};
+use crate::read::{Pair, pairs, query_all, query_one};
 
 pub(crate) use self::changes::apply;
 
@@ -121,9 +121,8 @@ pub fn model(connection: &Connection, name: impl ToSql) -> Result<RegisteredMode
     let sql = "SELECT name, description, created, updated FROM models WHERE name = ?1";
     let found = query_one(connection, sql, [name], |row| {
         let name: String = row.get(0)?;
-        let mut aliases =
-            connection.prepare_cached("SELECT alias, version FROM aliases WHERE model = ?1")?;
-        let aliases = aliases.query_map([&name], |row| {
+        let sql = "SELECT alias, version FROM aliases WHERE model = ?1";
+        let aliases = query_all(connection, sql, [&name], |row| {
             Ok(Alias {
                 alias: row.get(0)?,
                 version: row.get::<_, i64>(1)?.to_string(),
@@ -134,7 +133,7 @@ pub fn model(connection: &Connection, name: impl ToSql) -> Result<RegisteredMode
             creation_timestamp: row.get(2)?,
             last_updated_timestamp: row.get(3)?,
             tags: pairs(connection, "model_tags", &name)?,
-            aliases: aliases.collect::<Result<_, _>>()?,
+            aliases,
             latest_versions: Vec::new(),
             name,
         })
@@ -144,10 +143,8 @@ pub fn model(connection: &Connection, name: impl ToSql) -> Result<RegisteredMode
     let mut found = found.ok_or_else(missing)?;
     // The newest version in each stage, beginning with the newest of all.
     let sql = "SELECT max(number) FROM versions WHERE model = ?1 GROUP BY stage ORDER BY 1 DESC";
-    let mut statement = connection.prepare_cached(sql)?;
-    let numbers = statement.query_map([&found.name], |row| row.get::<_, SqlValue>(0))?;
-    for number in numbers {
-        let version = version_by_number(connection, number?)?;
+    for number in query_all(connection, sql, [&found.name], |row| row.get(0))? {
+        let version = version_by_number(connection, number)?;
         found.latest_versions.push(version);
     }
 
@@ -172,8 +169,7 @@ pub struct AliasChange {
 pub fn alias_history(connection: &Connection, name: &str) -> Result<Vec<AliasChange>, RunsError> {
     model(connection, name)?;
     let sql = "SELECT alias, version, time, user FROM alias_history WHERE model = ?1 ORDER BY number DESC";
-    let mut statement = connection.prepare_cached(sql)?;
-    let changes = statement.query_map([name], |row| {
+    let changes = query_all(connection, sql, [name], |row| {
         Ok(AliasChange {
             alias: row.get(0)?,
             version: row.get(1)?,
@@ -181,17 +177,14 @@ pub fn alias_history(connection: &Connection, name: &str) -> Result<Vec<AliasCha
             user: row.get(3)?,
         })
     })?;
-    Ok(changes.collect::<Result<_, _>>()?)
+    Ok(changes)
 }
 
 impl Version {
     /// # Errors
     /// [`RunsError::Refused`]: it does not exist.
     pub fn open(connection: &Connection, name: &str, version: i64) -> Result<Version, RunsError> {
-        version_by_number(
-            connection,
-            SqlValue::Integer(find(connection, name, version)?),
-        )
+        version_by_number(connection, find(connection, name, version)?.into())
     }
 
     /// The version to which an alias points.
@@ -248,9 +241,8 @@ pub(crate) fn version_by_number(
     Ok(statement.query_row([number], |row| {
         let name: String = row.get(0)?;
         let version: i64 = row.get(1)?;
-        let mut aliases = connection
-            .prepare_cached("SELECT alias FROM aliases WHERE model = ?1 AND version = ?2")?;
-        let aliases = aliases.query_map((&name, version), |row| row.get(0))?;
+        let sql = "SELECT alias FROM aliases WHERE model = ?1 AND version = ?2";
+        let aliases = query_all(connection, sql, (&name, version), |row| row.get(0))?;
         Ok(Version {
             name,
             version: version.to_string(),
@@ -262,7 +254,7 @@ pub(crate) fn version_by_number(
             creation_timestamp: row.get(6)?,
             last_updated_timestamp: row.get(7)?,
             tags: pairs(connection, "version_tags", row.get::<_, i64>(8)?)?,
-            aliases: aliases.collect::<Result<_, _>>()?,
+            aliases,
         })
     })?)
 }

@@ -3,6 +3,7 @@
 use rusqlite::Connection;
 
 use crate::error::RunsError;
+use crate::read::query_all;
 
 /// Lets the ids of new experiments begin at the time of the restore, in milliseconds since 1970.
 /// Clients remember the id of their experiment, and one from after the backup must not lead to
@@ -32,7 +33,6 @@ pub(crate) fn next_experiment_id(connection: &Connection) -> Result<Option<i64>,
 /// # Errors
 /// [`RunsError::Database`].
 pub fn file_paths(connection: &Connection) -> Result<Vec<(String, String)>, RunsError> {
-    let mut statement = connection.prepare("SELECT digest, path FROM files ORDER BY path")?;
-    let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
-    Ok(rows.collect::<Result<_, _>>()?)
+    let sql = "SELECT digest, path FROM files ORDER BY path";
+    Ok(query_all(connection, sql, [], |row| row.try_into())?)
 }

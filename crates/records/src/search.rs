@@ -407,11 +407,9 @@ impl Query {
             "SELECT {id} {source} ORDER BY {order} LIMIT {} OFFSET {from}",
             limit + 1
         );
-        let mut statement = connection.prepare_cached(&sql)?;
         let parameters = rusqlite::params_from_iter(self.parameters);
-        let mut found: Vec<SqlValue> = statement
-            .query_map(parameters, |row| row.get(0))?
-            .collect::<Result<_, _>>()?;
+        let mut found: Vec<SqlValue> =
+            read::query_all(connection, &sql, parameters, |row| row.get(0))?;
         let next = (found.len() > limit).then(|| (from + limit as i64).to_string());
 
         found.truncate(limit);

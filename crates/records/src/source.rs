@@ -79,15 +79,12 @@ pub fn feature_views(connection: &Connection) -> Result<Value, RunsError> {
 /// # Errors
 /// Errors of the database.
 pub fn sources(connection: &Connection) -> Result<serde_json::Map<String, Value>, RunsError> {
-    let mut statement =
-        connection.prepare_cached("SELECT name, json FROM sources ORDER BY name")?;
-    let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get::<_, String>(1)?)))?;
-    let mut found = serde_json::Map::new();
-    for row in rows {
-        let (name, json): (String, String) = row?;
-        found.insert(name, serde_json::from_str(&json).unwrap_or_default());
-    }
-    Ok(found)
+    let sql = "SELECT name, json FROM sources ORDER BY name";
+    let sources: Vec<(String, Value)> = read::query_all(connection, sql, [], |row| {
+        let (name, json): (String, String) = row.try_into()?;
+        Ok((name, serde_json::from_str(&json).unwrap_or_default()))
+    })?;
+    Ok(sources.into_iter().collect())
 }
 
 /// The dataset, the check and the number of rows that failed it, for all checks of the newest
@@ -98,12 +95,11 @@ pub fn sources(connection: &Connection) -> Result<serde_json::Map<String, Value>
 pub fn failed_checks(connection: &Connection) -> Result<Vec<(String, String, u64)>, RunsError> {
     let sql = "SELECT name, json_extract(checked.value, '$.check'), json_extract(checked.value, '$.failed') \
                FROM sources, json_each(sources.json, '$.states[#-1].checks') AS checked";
-    let mut statement = connection.prepare_cached(sql)?;
-    let rows = statement.query_map([], |row| {
+    let rows = read::query_all(connection, sql, [], |row| {
         let failed: i64 = row.get(2)?;
         Ok((row.get(0)?, row.get(1)?, failed.unsigned_abs()))
     })?;
-    Ok(rows.collect::<Result<_, _>>()?)
+    Ok(rows)
 }
 
 /// Changes of data about datasets.

@@ -255,7 +255,7 @@ fn apply(connection: &Connection, write: Write) -> Result<WriteResult, RunsError
             let sql = "UPDATE runs SET status = ?2, ended = ?3, experiment = coalesce(?4, experiment) WHERE number = ?1";
             connection.execute(sql, (number, status, ended, experiment))?;
             if let Some(name) = name.filter(|name| !name.is_empty()) {
-                let tags = [pair(RUN_NAME, &name)];
+                let tags = [Pair::new(RUN_NAME, &name)];
                 tag_run(connection, number, &tags)?;
             }
         }
@@ -373,13 +373,6 @@ fn stage(is_deleted: bool) -> &'static str {
     if is_deleted { "deleted" } else { "active" }
 }
 
-fn pair(key: &str, value: &str) -> Pair {
-    Pair {
-        key: key.to_owned(),
-        value: value.to_owned(),
-    }
-}
-
 /// Checks the name of a new experiment.
 fn check_experiment(connection: &Connection, name: &str) -> Result<(), RunsError> {
     check::name("experiment", name, check::EXPERIMENT_NAME_MAX)?;
@@ -426,7 +419,7 @@ fn create_run(connection: &Connection, run: NewRun) -> Result<(), RunsError> {
     let new = (&run.id, run.experiment, &name, &run.user, run.started);
     connection.prepare_cached(sql)?.execute(new)?;
     let number = connection.last_insert_rowid();
-    tag_run(connection, number, &[pair(RUN_NAME, &name)])?;
+    tag_run(connection, number, &[Pair::new(RUN_NAME, &name)])?;
     tag_run(connection, number, &run.tags)
 }
 

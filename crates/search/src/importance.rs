@@ -17,8 +17,10 @@ mod forest;
 mod representative;
 mod variance;
 
+use itertools::Itertools;
 use serde::Serialize;
 
+use crate::sampler::evenly;
 use crate::{Assignment, Goal, Parameter, Range, Space};
 use forest::{Dimension, Forest};
 
@@ -102,8 +104,7 @@ pub fn importance(
     if found < min {
         return Err(ImportanceError::TooFew { found, min });
     }
-    let count = found.min(TRIALS_MAX);
-    let usable: Vec<_> = (0..count).map(|i| usable[i * found / count]).collect();
+    let usable = evenly(&usable, TRIALS_MAX);
     let dimensions: Vec<Dimension> = space
         .parameters()
         .iter()
@@ -179,11 +180,9 @@ fn importances(space: &Space, forest: &Forest) -> Option<Importances> {
     candidates.sort_unstable();
     let mut interactions = Vec::new();
 
-    for (at, &i) in candidates.iter().enumerate() {
-        for &j in &candidates[at + 1..] {
-            let interaction = variance::of_two(forest, i, j) - alone[i] - alone[j];
-            interactions.push((i, j, interaction.max(0.0)));
-        }
+    for [i, j] in candidates.into_iter().array_combinations::<2>() {
+        let interaction = variance::of_two(forest, i, j) - alone[i] - alone[j];
+        interactions.push((i, j, interaction.max(0.0)));
     }
 
     let total = alone.iter().sum::<f64>() + interactions.iter().map(|(.., v)| v).sum::<f64>();

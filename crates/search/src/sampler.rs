@@ -179,7 +179,7 @@ impl Sampler {
     /// # Errors
     /// [`SamplerError::NotForBohb`] with BOHB, [`SamplerError::NotForPbt`] with population based
     /// training.
-    pub fn with_scheduler(self, scheduler: &Scheduler) -> Result<Sampler, SamplerError> {
+    pub fn with_scheduler(mut self, scheduler: &Scheduler) -> Result<Sampler, SamplerError> {
         if matches!(scheduler.kind(), SchedulerKind::Pbt { .. }) {
             return self.with_population();
         }
@@ -189,37 +189,24 @@ impl Sampler {
             SamplerKind::Auto | SamplerKind::Tpe | SamplerKind::Gp
         );
         if has_model && scheduler.kind().uses_forecasts() {
-            return Ok(Sampler {
-                history: History::with_rungs(&scheduler.all_rungs()),
-                curves: Some(Curves::new(self.goal, scheduler.all_rungs())),
-                evolution: Evolution::default(),
-                ..self
-            });
+            self.history = History::with_rungs(&scheduler.all_rungs());
+            self.curves = Some(Curves::new(self.goal, scheduler.all_rungs()));
+            self.evolution = Evolution::default();
+            return Ok(self);
         }
 
-        let history = History::with_rungs(&scheduler.rungs());
-        if !matches!(scheduler.kind(), SchedulerKind::Bohb { .. }) {
-            let evolution = match self.kind {
-                SamplerKind::Auto if history.has_rungs() => Evolution::default(),
-                _ => self.evolution,
-            };
-            return Ok(Sampler {
-                history,
-                evolution,
-                ..self
-            });
+        self.history = History::with_rungs(&scheduler.rungs());
+        if matches!(scheduler.kind(), SchedulerKind::Bohb { .. }) {
+            if !matches!(self.kind, SamplerKind::Auto | SamplerKind::Tpe) {
+                return Err(SamplerError::NotForBohb);
+            }
+            self.kind = SamplerKind::Tpe;
+            self.is_bohb = true;
+            self.evolution = Evolution::default();
+        } else if self.kind == SamplerKind::Auto && self.history.has_rungs() {
+            self.evolution = Evolution::default();
         }
-
-        match self.kind {
-            SamplerKind::Auto | SamplerKind::Tpe => Ok(Sampler {
-                kind: SamplerKind::Tpe,
-                evolution: Evolution::default(),
-                is_bohb: true,
-                history,
-                ..self
-            }),
-            _ => Err(SamplerError::NotForBohb),
-        }
+        Ok(self)
     }
 
     fn with_population(self) -> Result<Sampler, SamplerError> {
@@ -502,6 +489,12 @@ impl Sampler {
     pub fn space(&self) -> &Space {
         &self.space
     }
+}
+
+/// At most `count` of `all`, at even distances.
+pub(crate) fn evenly<T: Copy>(all: &[T], count: usize) -> Vec<T> {
+    let count = count.min(all.len());
+    (0..count).map(|i| all[i * all.len() / count]).collect()
 }
 
 #[cfg(test)]

@@ -293,13 +293,7 @@ impl Scheduler {
         }
         let (brackets, open) = self.brackets();
         let candidates = brackets.iter().filter_map(|asha| asha.promotable(open));
-        candidates.reduce(|best, next| {
-            if next.target > best.target {
-                next
-            } else {
-                best
-            }
-        })
+        candidates.min_by_key(|promotion| Reverse(promotion.target))
     }
 
     /// Promotes a trial and returns its new target. If it cannot be promoted, returns `None` and

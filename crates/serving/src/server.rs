@@ -83,7 +83,7 @@ struct Server {
 
 impl Server {
     fn versions(&self) -> Versions {
-        versions::read(&self.versions)
+        self.versions.read().clone()
     }
 
     fn is_ready(&self) -> bool {

@@ -7,6 +7,7 @@ use bonfire_client::dataset::sql::{self, Sql, Uses, quoted};
 use bonfire_client::{Error, text};
 use bonfire_data::{BlobPath, RowIndices};
 use bonfire_domain::dataset::{Column, DatasetManifest};
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 /// Name of the table with the rows.
@@ -29,10 +30,7 @@ impl Check {
         let columns: BTreeSet<String> = words
             .map(|word| quoted(&word.to_ascii_lowercase()))
             .collect();
-        let table = format!(
-            "CREATE TABLE {ROWS} ({})",
-            columns.into_iter().collect::<Vec<_>>().join(", ")
-        );
+        let table = format!("CREATE TABLE {ROWS} ({})", columns.iter().join(", "));
         let mut sql = Sql::in_memory().ok()?;
         sql.connection().execute_batch(&table).ok()?;
         let problem = scope_of(&mut sql, self).err();
@@ -94,15 +92,11 @@ pub struct CheckResult {
 
 impl CheckResult {
     pub fn text(&self) -> String {
-        let first: Vec<String> = self
-            .first
-            .iter()
-            .map(|(k, v)| format!("{k} = {v}"))
-            .collect();
-        let first = if first.is_empty() {
+        let mut values = self.first.iter().map(|(k, v)| format!("{k} = {v}"));
+        let first = if self.first.is_empty() {
             String::new()
         } else {
-            format!(", the first one with {}", first.join(", "))
+            format!(", the first one with {}", values.join(", "))
         };
         match (self.failed, self.first.is_empty()) {
             (0, _) => format!("{} holds", self.check),
@@ -144,8 +138,8 @@ pub fn run(
 
     let folder = tempfile::tempdir_in(folder).map_err(|e| Error::failed(e.to_string()))?;
     let mut sql = Sql::open(folder.path())?;
-    let queries: Vec<&str> = checks.iter().map(|check| check.sql.as_str()).collect();
-    sql.declare(ROWS, &rows.columns, &queries.join(" "))?;
+    let queries = checks.iter().map(|check| &check.sql).join(" ");
+    sql.declare(ROWS, &rows.columns, &queries)?;
     let mut selected = Vec::new();
     let mut uses = Uses::new();
 
@@ -188,8 +182,8 @@ fn invalid_for(columns: &[Column], check: &Check, problem: &str) -> Error {
     if !problem.contains("no such column") {
         return failure;
     }
-    let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
-    failure.hint(format!("there are {}", text::cut(&names.join(", "), 200)))
+    let names = text::list(columns.iter().map(|column| &column.name));
+    failure.hint(format!("there are {names}"))
 }
 
 /// Finds out the scope of a check from the errors of SQLite, and which columns it uses.

@@ -158,18 +158,18 @@ impl Ingestion<'_> {
     fn check_schema(&self, read: &DatasetManifest) -> Result<(), Error> {
         let schema = &self.source.schema;
         let exists = |name: &String| read.columns.iter().any(|column| column.name == *name);
-        let missing = schema.keys().filter(|name| !exists(name)).cloned();
-        let missing: Vec<String> = missing.map(|name| format!("{name} is missing")).collect();
+        let missing = schema.keys().filter(|name| !exists(name));
+        let missing = missing.map(|name| format!("{name} is missing"));
         let unexpected = read
             .columns
             .iter()
             .filter(|c| !schema.contains_key(&c.name))
             .map(|column| format!("{} is not in the schema", column.name));
-        let problems: Vec<String> = missing.into_iter().chain(unexpected).collect();
+        let problems: Vec<String> = missing.chain(unexpected).collect();
         if schema.is_empty() || problems.is_empty() {
             Ok(())
         } else {
-            let problems = text::cut(&problems.join(", "), 200);
+            let problems = text::list(problems);
             let text = format!(
                 "{}: the columns do not match the schema: {problems}",
                 self.name

@@ -194,8 +194,7 @@ impl DatasetSource {
             None => Ok(()),
             Some((setting, column)) => {
                 let text = format!("{name}: {setting}: there is no column {column}");
-                let names = text::cut(&names.join(", "), 200);
-                Err(Error::invalid(text).hint(format!("there are {names}")))
+                Err(Error::invalid(text).hint(format!("there are {}", text::list(names))))
             }
         }
     }

@@ -14,7 +14,6 @@ use bonfire_client::sweep::program::send;
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::{Client, Error, ErrorKind, Reporter, text};
 use bonfire_data::{TextFiles, TextFormat, Tokenizer};
-use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::network::{
     Architecture, CONFIG, ConfigFiles, GENERATION_CONFIG, Network, NetworkInput, TOKENIZER_CONFIG,
@@ -198,14 +197,14 @@ async fn read(
             Some(content) => (None, content),
             None => (Some(path), json),
         };
-        tokenizer = Some(blob_of(&content));
+        tokenizer = Some(BlobRef::of(&content));
         files.push(NetworkFile { path, content });
     }
 
     let mut weights = source.weights(&architecture).await?.ok_or_else(|| {
         lacks(source::WEIGHTS).hint("bonfire never reads pickles such as pytorch_model.bin; save the weights as safetensors")
     })?;
-    let weights_blob = blob_of(&weights.content);
+    let weights_blob = BlobRef::of(&weights.content);
     if weights.path.is_some() {
         // They are uploaded from their file.
         weights.content = Vec::new();
@@ -261,14 +260,7 @@ impl WithNetwork {
     /// The content of a tokenizer of the spec.
     pub fn tokenizer(&self, blob: BlobRef) -> Option<&[u8]> {
         let mut contents = self.files.iter().map(|file| &file.content[..]);
-        contents.find(|content| content.len() as u64 == blob.bytes && blob_of(content) == blob)
-    }
-}
-
-fn blob_of(content: &[u8]) -> BlobRef {
-    BlobRef {
-        digest: Digest::of(content),
-        bytes: content.len() as u64,
+        contents.find(|content| content.len() as u64 == blob.bytes && BlobRef::of(content) == blob)
     }
 }
 
@@ -280,7 +272,7 @@ fn license(card: &str) -> Option<String> {
         serde_json::Value::Array(names) => names.iter().filter_map(|name| name.as_str()).collect(),
         name => name.as_str().into_iter().collect::<Vec<_>>(),
     };
-    Some(text::cut(&names.join(", "), 200)).filter(|names| !names.is_empty())
+    Some(text::list(names)).filter(|names| !names.is_empty())
 }
 
 #[cfg(test)]

@@ -230,6 +230,11 @@ impl Remote {
         matches!(self.kind(), Ok(Kind::Nats | Kind::Kafka))
     }
 
+    /// Reports a text after the name of the source.
+    fn note(&self, text: &str, reporter: Reporter) {
+        reporter.note(&format!("{}: {text}", self.display_name()));
+    }
+
     /// Warns about messages that were deleted before they could be read.
     ///
     /// - `start`: number of the next message to read.
@@ -237,11 +242,9 @@ impl Remote {
     #[cfg(any(feature = "kafka", feature = "nats"))]
     fn note_gap(&self, what: &str, start: u64, first: u64, reporter: Reporter) {
         if start < first {
-            let source = self.display_name();
             let last = first - 1;
-            reporter.note(&format!(
-                "{source}: {what} {start} to {last} were deleted before they were read"
-            ));
+            let text = format!("{what} {start} to {last} were deleted before they were read");
+            self.note(&text, reporter);
         }
     }
 

@@ -13,9 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::Digest;
 use crate::network::{ImagePreprocessing, Network, NetworkInput};
 use crate::spec::llama::TokenizerFile;
-use crate::spec::{
-    ColumnKind, Embedding, Missing, Separate, Spec, Split, SplitBy, Task, is_default,
-};
+use crate::spec::{ColumnKind, Embedding, Missing, Separate, Spec, Split, Task, is_default};
 pub use calendar::{CALENDAR_DAYS, Date, DateInput, DatePart};
 pub use digit_dates::{DIGIT_YEARS, days_of_digits, digits_of_days};
 pub use embedded::Embedded;
@@ -35,6 +33,29 @@ pub const ENCODED: u32 = 0;
 pub struct BlobRef {
     pub digest: Digest,
     pub bytes: u64,
+}
+
+impl BlobRef {
+    /// The blob with this content.
+    pub fn of(content: &[u8]) -> BlobRef {
+        BlobRef {
+            digest: Digest::of(content),
+            bytes: content.len() as u64,
+        }
+    }
+
+    /// The blob whose content the hasher has read.
+    pub fn hashed(hasher: &blake3::Hasher) -> BlobRef {
+        BlobRef {
+            digest: Digest(*hasher.finalize().as_bytes()),
+            bytes: hasher.count(),
+        }
+    }
+}
+
+/// The size of these files together.
+pub fn total_bytes(files: &[DatasetFile]) -> u64 {
+    files.iter().map(|file| file.blob.bytes).sum()
 }
 
 /// An immutable dataset version. Its digest depends on column names, kinds and rows, so the same
@@ -302,11 +323,7 @@ impl Preparation {
             missing: data.missing,
             keeps_missing: spec.model.is_trees() && data.missing == Missing::Fill,
             // Where the network came from does not change the rows.
-            network: spec.model.network().map(|network| Network {
-                source: None,
-                license: None,
-                ..network.clone()
-            }),
+            network: spec.model.network().map(Network::without_origin),
             tokenizer: spec.model.tokenizer(),
             has_features: spec.model.is_head(),
             for_trees: spec.model.is_trees() && spec.has_tree_inputs(),
@@ -357,17 +374,7 @@ impl Preparation {
             task: Task::Regression,
             label: None,
             weight: None,
-            split: Split {
-                train: 1.0,
-                valid: 0.0,
-                test: 0.0,
-                folds: 0,
-                stratify: None,
-                copies_together: false,
-                seed: 0,
-                by: SplitBy::None,
-                column: None,
-            },
+            split: Split::none(0),
             fold: None,
             features: Vec::new(),
             drop: Vec::new(),

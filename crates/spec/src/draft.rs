@@ -15,6 +15,8 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools;
+
 use crate::dataset::Column;
 use crate::glob::escape;
 use crate::spec::{ColumnKind, Problem, Reading, Task, check};
@@ -170,7 +172,6 @@ fn write_files(table: &DataTable<'_>) -> String {
             .types
             .iter()
             .map(|(name, kind)| format!("{}: {}", quoted(name), kind.name()))
-            .collect::<Vec<_>>()
             .join(", ");
         line(format!("  types: {{ {types} }}"));
     }

@@ -55,6 +55,15 @@ impl Network {
             Precision::F32
         }
     }
+
+    /// Returns the network without its source and licence, which do not change what it computes.
+    pub(crate) fn without_origin(&self) -> Network {
+        Network {
+            source: None,
+            license: None,
+            ..self.clone()
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

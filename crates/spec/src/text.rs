@@ -1,6 +1,10 @@
-//! Turns the bytes of a spec or a configuration into text.
+//! Turns the bytes of a spec or a configuration into text, and formats parts of messages.
+
+use std::error::Error;
+use std::fmt::Display;
 
 use encoding_rs::{Encoding, UTF_8};
+use itertools::Itertools;
 
 /// The text of a file in UTF-8, or in what its byte order mark says.
 ///
@@ -23,6 +27,25 @@ pub fn to_utf8(bytes: Vec<u8>) -> Vec<u8> {
         return bytes;
     }
     decode(&bytes).ok().map_or(bytes, String::into_bytes)
+}
+
+/// Lists the first `count_max` items and counts the others, as in `a, b and 3 more`.
+pub fn list_first(items: impl ExactSizeIterator<Item = impl Display>, count_max: usize) -> String {
+    let more = items.len().saturating_sub(count_max);
+    let shown = items.take(count_max).join(", ");
+    if more == 0 {
+        shown
+    } else {
+        format!("{shown} and {more} more")
+    }
+}
+
+/// The text of the innermost cause, which is the most useful, such as "connection refused".
+pub fn root_cause(error: &dyn Error) -> String {
+    match error.source() {
+        Some(source) => root_cause(source),
+        None => error.to_string(),
+    }
 }
 
 #[cfg(test)]

@@ -145,10 +145,7 @@ impl LocalBlobs {
     /// [`StoreError::Busy`] if the blob is being uploaded; [`StoreError::Full`] or
     /// [`StoreError::Io`] if it cannot be written.
     pub fn put(&self, bytes: &[u8]) -> Result<BlobRef, StoreError> {
-        let blob = BlobRef {
-            digest: Digest::of(bytes),
-            bytes: bytes.len() as u64,
-        };
+        let blob = BlobRef::of(bytes);
         if !matches!(self.verify(blob.digest), Ok(Some(_))) {
             let mut writer = self.begin(blob.digest, 0)?;
             writer.write(bytes)?;
@@ -320,10 +317,7 @@ impl Check {
 pub fn blob_of(file: File) -> io::Result<BlobRef> {
     let mut hash = blake3::Hasher::new();
     hash.update_reader(file)?;
-    Ok(BlobRef {
-        digest: Digest(*hash.finalize().as_bytes()),
-        bytes: hash.count(),
-    })
+    Ok(BlobRef::hashed(&hash))
 }
 
 /// Deletes a file, if it exists.

@@ -78,11 +78,7 @@ impl StoreError {
         }
         let path = path.to_path_buf();
         let found = u16::from_le_bytes([head[4], head[5]]);
-        if found == known {
-            Ok(())
-        } else {
-            Err(StoreError::Format { path, found, known })
-        }
+        (found == known).ok_or(StoreError::Format { path, found, known })
     }
 
     /// Whether the disk is full. The same call can then succeed later.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use self::mark::{Mark, STALE, Verdict, WATCH_MIN, decide, this_boot};
 use crate::Lock;
@@ -83,7 +83,7 @@ impl Ownership {
                     let Some(renewer) = weak.upgrade() else {
                         return;
                     };
-                    enter(&renewer).renew();
+                    renewer.lock().renew();
                 }
             })?;
         Ok(ownership)
@@ -99,7 +99,7 @@ impl Ownership {
     pub fn write_guard(&self) -> impl Fn() + Send + Sync + use<> {
         let renewer = Arc::clone(&self.renewer);
         move || {
-            let mut renewer = enter(&renewer);
+            let mut renewer = renewer.lock();
             if renewer.is_overdue() {
                 renewer.renew();
             }
@@ -109,7 +109,7 @@ impl Ownership {
 
 impl Drop for Ownership {
     fn drop(&mut self) {
-        let mut renewer = enter(&self.renewer);
+        let mut renewer = self.renewer.lock();
         renewer.lock = None;
         if renewer.has_mark() {
             // A mark that stays becomes stale.
@@ -276,8 +276,4 @@ fn is_gone(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::NotFound | io::ErrorKind::StaleNetworkFileHandle
     )
-}
-
-fn enter(renewer: &Mutex<Renewer>) -> MutexGuard<'_, Renewer> {
-    renewer.lock()
 }

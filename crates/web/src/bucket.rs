@@ -208,14 +208,12 @@ fn check_endpoint(name: &str, endpoint: Option<String>) -> Result<(), BucketErro
             .and_then(|uri| uri.into_parts().scheme);
         Url::parse(text).is_ok() && scheme.is_some_and(|s| matches!(s.as_str(), "http" | "https"))
     };
-    if endpoint.iter().all(is_valid) {
-        Ok(())
-    } else {
-        Err(BucketError::new(
+    endpoint.iter().all(is_valid).ok_or_else(|| {
+        BucketError::new(
             format!("{name} is not an address"),
             "write it as https://HOST or http://HOST:PORT",
-        ))
-    }
+        )
+    })
 }
 
 /// The settings of the library in the variables whose names start with `prefix`. Empty ones count

@@ -6,7 +6,6 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bytes::Bytes;
 
@@ -57,10 +56,7 @@ impl FileSink {
 
     /// The size and the digest of the part of the blob that is in the file so far.
     pub fn written(&self) -> BlobRef {
-        BlobRef {
-            digest: Digest(*self.hash.finalize().as_bytes()),
-            bytes: self.hash.count(),
-        }
+        BlobRef::hashed(&self.hash)
     }
 
     pub async fn append(&mut self, bytes: Bytes) -> Result<(), ClientError> {

@@ -4,6 +4,7 @@ use std::error::Error;
 use std::io;
 use std::path::Path;
 
+use bonfire_domain::text::root_cause;
 use tonic::{Code, Status};
 
 use super::Cause;
@@ -142,14 +143,6 @@ fn connection_error(status: &Status) -> String {
     match text.as_str() {
         "" => "the connection was lost".to_owned(),
         _ => text,
-    }
-}
-
-/// The text of the innermost cause, which is the most useful, such as "connection refused".
-pub(crate) fn root_cause(error: &dyn Error) -> String {
-    match error.source() {
-        Some(source) => root_cause(source),
-        None => error.to_string(),
     }
 }
 

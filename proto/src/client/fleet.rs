@@ -116,13 +116,8 @@ impl Fleet {
     /// # Errors
     /// [`ClientError::InvalidRequest`] if this build cannot work with the coordinator's version.
     pub async fn hello(&self) -> Result<Hello, ClientError> {
-        let reply = self
-            .call_with_retries(|| async move {
-                self.control()
-                    .hello(with_timeout(pb::HelloRequest {}))
-                    .await
-            })
-            .await?;
+        let send = |request| async { self.control().hello(request).await };
+        let reply = self.call_with_retries(pb::HelloRequest {}, send).await?;
         version::check_connection("installation", VERSION, &reply.version)
             .map_err(ClientError::InvalidRequest)?;
         Ok(Hello {
@@ -137,8 +132,8 @@ impl Fleet {
     /// Submits a sweep and returns its name.
     pub async fn submit(&self, submit: Submit) -> Result<String, ClientError> {
         let request = pb::SubmitRequest::from(submit);
-        let send = || async { self.control().submit(with_timeout(request.clone())).await };
-        Ok(self.call_with_retries(send).await?.name)
+        let send = |request| async { self.control().submit(request).await };
+        Ok(self.call_with_retries(request, send).await?.name)
     }
 
     /// Changes a sweep and returns its full name.
@@ -156,47 +151,42 @@ impl Fleet {
     /// Forks a trial and returns the name of the new trial.
     pub async fn fork(&self, fork: Fork) -> Result<String, ClientError> {
         let request = pb::ForkRequest::from(fork);
-        let send = || async { self.control().fork(with_timeout(request.clone())).await };
-        Ok(self.call_with_retries(send).await?.name)
+        let send = |request| async { self.control().fork(request).await };
+        Ok(self.call_with_retries(request, send).await?.name)
     }
 
     /// Edits a sweep, and resumes the sweep or forks a trial in the same call.
     pub async fn change(&self, change: Change) -> Result<Changed, ClientError> {
         let is_repeatable = matches!(change.action, Action::Fork(_));
         let request = pb::ChangeRequest::from(change);
-        let send = || async { self.control().change(with_timeout(request.clone())).await };
-        let reply = if is_repeatable {
-            self.call_with_retries(send).await?
+        let send = |request| async { self.control().change(request).await };
+        if is_repeatable {
+            self.call_with_retries(request, send).await
         } else {
-            self.call(send()).await?
-        };
-        Ok(reply.into())
+            self.call(send(with_timeout(request))).await
+        }
     }
 
     /// Asks for a trial of an external sweep. Returns an `AskDocument`.
     pub async fn ask(&self, ask: Ask) -> Result<Document, ClientError> {
         let request = pb::AskRequest::from(ask);
-        let send = || async { self.control().ask(with_timeout(request.clone())).await };
-        Ok(self.call_with_retries(send).await?.into())
+        let send = |request| async { self.control().ask(request).await };
+        self.call_with_retries(request, send).await
     }
 
     /// Reports a result of an external trial. Returns a `TellDocument`.
     pub async fn tell(&self, tell: Tell) -> Result<Document, ClientError> {
         let request = pb::TellRequest::from(tell);
-        let send = || async { self.control().tell(with_timeout(request.clone())).await };
-        Ok(self.call_with_retries(send).await?.into())
+        let send = |request| async { self.control().tell(request).await };
+        self.call_with_retries(request, send).await
     }
 
     /// Adds a dataset version. Returns the version, and whether the name referred to a different
     /// version before.
     pub async fn add_dataset(&self, add: AddDataset) -> Result<(Digest, bool), ClientError> {
         let request = pb::AddDatasetRequest::from(add);
-        let send = || async {
-            self.control()
-                .add_dataset(with_timeout(request.clone()))
-                .await
-        };
-        let reply = self.call_with_retries(send).await?;
+        let send = |request| async { self.control().add_dataset(request).await };
+        let reply = self.call_with_retries(request, send).await?;
         Ok((
             crate::wire::digest("version", &reply.version)?,
             reply.changed,
@@ -206,12 +196,8 @@ impl Fleet {
     /// Attaches an uploaded file to a trial. Returns the name of the trial.
     pub async fn add_artifact(&self, add: AddArtifact) -> Result<String, ClientError> {
         let request = pb::AddArtifactRequest::from(add);
-        let send = || async {
-            self.control()
-                .add_artifact(with_timeout(request.clone()))
-                .await
-        };
-        Ok(self.call_with_retries(send).await?.name)
+        let send = |request| async { self.control().add_artifact(request).await };
+        Ok(self.call_with_retries(request, send).await?.name)
     }
 
     /// Deletes a checkpoint and returns its full name.
@@ -233,8 +219,8 @@ impl Fleet {
         let request = pb::GetRequest {
             path: path.to_owned(),
         };
-        let send = || async { self.control().get(with_timeout(request.clone())).await };
-        Ok(self.call_with_retries(send).await?.into())
+        let send = |request| async { self.control().get(request).await };
+        self.call_with_retries(request, send).await
     }
 
     /// Receives the document at a path in several parts. If the document is a long list, each part
@@ -279,12 +265,8 @@ impl Fleet {
         let request = pb::DigestRequest {
             digest: crate::wire::digest_bytes(key),
         };
-        let send = || async {
-            self.worker()
-                .fetch_prepared(with_timeout(request.clone()))
-                .await
-        };
-        let document = self.call_with_retries(send).await?;
+        let send = |request| async { self.worker().fetch_prepared(request).await };
+        let document = self.call_with_retries(request, send).await?;
         if document.json.is_empty() {
             Ok(None)
         } else {
@@ -295,8 +277,8 @@ impl Fleet {
     /// Takes, renews or ends a lease on preparing data.
     pub async fn lease(&self, request: LeaseRequest) -> Result<LeaseReply, ClientError> {
         let request = pb::LeaseRequest::from(request);
-        let send = || async { self.worker().lease(with_timeout(request.clone())).await };
-        Ok(self.call_with_retries(send).await?.into())
+        let send = |request| async { self.worker().lease(request).await };
+        Ok(self.call_with_retries(request, send).await?.into())
     }
 
     /// The manifest of a dataset version as JSON.
@@ -307,24 +289,16 @@ impl Fleet {
         let request = pb::DigestRequest {
             digest: crate::wire::digest_bytes(version),
         };
-        let send = || async {
-            self.worker()
-                .fetch_dataset(with_timeout(request.clone()))
-                .await
-        };
-        utf8(&self.call_with_retries(send).await?.json)
+        let send = |request| async { self.worker().fetch_dataset(request).await };
+        utf8(&self.call_with_retries(request, send).await?.json)
     }
 
     /// Returns the subset of `blobs` that the fleet no longer uses. `blobs` has at most
     /// [`crate::wire::UNUSED_QUERY_BLOBS_MAX`] entries.
     pub async fn find_unused(&self, blobs: Vec<Digest>) -> Result<Vec<Digest>, ClientError> {
         let request = pb::Digests::from(blobs);
-        let send = || async {
-            self.worker()
-                .find_unused(with_timeout(request.clone()))
-                .await
-        };
-        Ok(self.call_with_retries(send).await?.try_into()?)
+        let send = |request| async { self.worker().find_unused(request).await };
+        Ok(self.call_with_retries(request, send).await?.try_into()?)
     }
 
     pub(super) fn control(&self) -> ControlClient<AuthorizedChannel> {
@@ -357,7 +331,11 @@ impl Fleet {
 
     /// Like `call`, but repeats the call if the connection is lost. Only for calls that can be
     /// repeated safely.
-    async fn call_with_retries<T, F>(&self, mut send: impl FnMut() -> F) -> Result<T, ClientError>
+    async fn call_with_retries<M: Clone, T, F>(
+        &self,
+        message: M,
+        send: impl Fn(Request<M>) -> F,
+    ) -> Result<T, ClientError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -365,7 +343,7 @@ impl Fleet {
         let mut attempts = 1;
         let mut explained_error = None;
         loop {
-            match self.call(send()).await {
+            match self.call(send(with_timeout(message.clone()))).await {
                 Err(error @ ClientError::Unreachable { .. })
                     if attempts < ATTEMPTS_MIN || start.elapsed() < self.retry_time =>
                 {

@@ -14,7 +14,6 @@ mod session;
 
 pub use cause::{Cause, NO_LEADER, TOO_MANY_CONNECTIONS};
 pub use error::ClientError;
-pub(crate) use error::root_cause;
 pub use fleet::{Fleet, Hello, Watch};
 pub use receiver::Receiver;
 pub use report::{ReportReceiver, ReportSender};

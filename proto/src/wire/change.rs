@@ -23,16 +23,6 @@ pub enum Action {
     Fork(Fork),
 }
 
-/// The response to a [`Change`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changed {
-    /// The full name of the sweep, of the trial, or of the new trial.
-    pub name: String,
-    /// One line for each changed setting.
-    pub changes: Vec<String>,
-    pub warnings: Vec<String>,
-}
-
 impl From<Change> for pb::ChangeRequest {
     fn from(change: Change) -> pb::ChangeRequest {
         let setting = |(path, value)| Setting { path, value };
@@ -61,25 +51,5 @@ impl TryFrom<pb::ChangeRequest> for Change {
                 With::Fork(fork) => Action::Fork(fork.try_into()?),
             },
         })
-    }
-}
-
-impl From<Changed> for pb::ChangeReply {
-    fn from(change: Changed) -> pb::ChangeReply {
-        pb::ChangeReply {
-            name: change.name,
-            changes: change.changes,
-            warnings: change.warnings,
-        }
-    }
-}
-
-impl From<pb::ChangeReply> for Changed {
-    fn from(m: pb::ChangeReply) -> Changed {
-        Changed {
-            name: m.name,
-            changes: m.changes,
-            warnings: m.warnings,
-        }
     }
 }

@@ -6,7 +6,6 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::messages::command::{SweepAction, TrialAction};
 use bonfire_domain::model::origin::{GitRevision, Origin};
 use bonfire_domain::search::Assignment;
-use bytes::Bytes;
 
 use super::{
     DETAIL_BYTES_MAX, MANIFEST_BYTES_MAX, NAME_BYTES_MAX, SPEC_BYTES_MAX, WireError, assignment,
@@ -113,14 +112,6 @@ pub enum Admit {
     Quarantine,
     /// Forgets a worker that is lost or away.
     Remove,
-}
-
-/// A JSON document.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Document {
-    pub json: Bytes,
-    /// Log index of the state that the document shows.
-    pub revision: u64,
 }
 
 impl From<Submit> for pb::SubmitRequest {
@@ -395,24 +386,6 @@ impl TryFrom<pb::AdmitRequest> for SetAdmission {
             admit,
             reason: text("reason", m.reason, reason_bytes_max)?,
         })
-    }
-}
-
-impl From<Document> for pb::Document {
-    fn from(source: Document) -> pb::Document {
-        pb::Document {
-            json: source.json,
-            revision: source.revision,
-        }
-    }
-}
-
-impl From<pb::Document> for Document {
-    fn from(m: pb::Document) -> Document {
-        Document {
-            json: m.json,
-            revision: m.revision,
-        }
     }
 }
 

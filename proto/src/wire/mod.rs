@@ -15,9 +15,9 @@ mod session;
 mod stacks;
 
 pub use ask::{Ask, INTERMEDIATE_AT_MAX, Tell};
-pub use change::{Action, Change, Changed};
+pub use change::{Action, Change};
 pub use control::{
-    AddArtifact, AddDataset, Admit, ControlSweep, ControlTrial, DeleteCheckpoint, Document, Fork,
+    AddArtifact, AddDataset, Admit, ControlSweep, ControlTrial, DeleteCheckpoint, Fork,
     PATH_BYTES_MAX, SELECTOR_BYTES_MAX, SetAdmission, Submit,
 };
 pub use report::{Ack, REPORT_BYTES_MAX};
@@ -31,6 +31,11 @@ use bonfire_domain::{Attempt, AttemptId, Digest, SweepId, TrialId};
 use bytes::Bytes;
 
 use crate::pb;
+
+/// The response to a [`Change`].
+pub type Changed = pb::ChangeReply;
+/// A JSON document. Its `revision` is the log index of the state that it shows.
+pub type Document = pb::Document;
 
 /// Maximum size of a message. The largest messages contain a manifest. Replies of the control
 /// service have the limit [`DOCUMENT_BYTES_MAX`] instead.

@@ -22,8 +22,16 @@ pub async fn on_cache<T: Send + 'static>(
     call: impl FnOnce(&Cache) -> T + Send + 'static,
 ) -> Result<T, AttemptEnd> {
     let cache = cache.clone();
-    let result = tokio::task::spawn_blocking(move || call(&cache)).await;
-    result.map_err(|_| failed(Failure::Io, FetchError::ShuttingDown))
+    let result = blocking(move || call(&cache)).await;
+    result.map_err(|error| failed(Failure::Io, error))
+}
+
+/// Runs `work` on a thread that may block.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, FetchError> {
+    let result = tokio::task::spawn_blocking(work).await;
+    result.map_err(|_| FetchError::ShuttingDown)
 }
 
 /// Deletes a folder, if it exists. Errors are ignored, because the next start of the worker deletes

@@ -11,6 +11,7 @@ use bonfire_domain::placement::{
 };
 use bonfire_domain::spec::Platform;
 use bonfire_runtime::machine::{cores, host_name, memory};
+use itertools::Itertools;
 
 use crate::config::WorkerConfig;
 use crate::gpus::{self, DiscoveredGpus};
@@ -55,11 +56,7 @@ pub fn worker_info(
     }
 
     if !config.shared.is_empty() {
-        let paths: Vec<String> = config
-            .shared
-            .iter()
-            .map(|path| resolve_symlinks(path))
-            .collect();
+        let mut paths = config.shared.iter().map(|path| resolve_symlinks(path));
         labels.insert(SHARED.to_owned(), paths.join(":"));
     }
 

@@ -13,7 +13,6 @@ use std::time::Duration;
 use bonfire_domain::AttemptId;
 use bonfire_domain::messages::order::{Order, WorkerEvent, WorkerStatus};
 use bonfire_domain::messages::stacks::StacksReply;
-use bonfire_domain::model::metric::ReportBatch;
 use bonfire_domain::model::worker::WorkerInfo;
 use bonfire_proto::backoff::Backoff;
 use bonfire_proto::blobs::HttpClient;
@@ -318,10 +317,6 @@ impl SharedReports {
         self.batches_stored.notified().await;
     }
 
-    fn next_from(&self, position: u64) -> Option<(u64, ReportBatch)> {
-        self.with(|reports| reports.next_from(position))
-    }
-
     fn acknowledge(&self, id: AttemptId, sequence: u64) {
         self.with(|reports| reports.acknowledge(id, sequence));
         self.batches_stored.notify_one();
@@ -371,7 +366,7 @@ impl SharedReports {
     async fn send_all(&self, sender: ReportSender) -> ClientError {
         let mut position = 0;
         loop {
-            match self.next_from(position) {
+            match self.with(|reports| reports.next_from(position)) {
                 Some((next, batch)) => {
                     if let Err(error) = sender.send_at(batch, clock::wall()).await {
                         return error;

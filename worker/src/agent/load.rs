@@ -27,7 +27,7 @@ use bonfire_domain::spec::Spec;
 use bonfire_domain::{AttemptId, Digest, Slot, WorkerId};
 use bonfire_launch::ports::PortRange;
 use bonfire_runtime::machine::address::AddressFinder;
-use bonfire_runtime::protocol::ends::damaged_dataset;
+use bonfire_runtime::protocol::ends::{damaged_dataset, io_failure};
 use bonfire_runtime::protocol::frames::{Begin, LocalBlob, PrepareOrder};
 use data_files::SharedFiles;
 use folder::FolderLocks;
@@ -213,9 +213,10 @@ impl Loader {
 
         let mut folder = None;
         if let Some((local, program)) = program.as_mut().zip(spec.program.as_ref()) {
-            let locked = self.take_folder(&order, program).await.map_err(|error| {
-                failed(Failure::Io, format!("cannot create the folders: {error}"))
-            })?;
+            let locked = self
+                .take_folder(&order, program)
+                .await
+                .map_err(io_failure("cannot create the folders"))?;
             local.trial_dir.clone_from(&locked.folder.trial);
             folder = Some(locked);
         }
@@ -247,12 +248,8 @@ impl Loader {
             .call(|coordinator| async move { coordinator.fleet.fetch_dataset(version).await })
             .await
             .map_err(|error| failed(Failure::Io, error))?;
-        let manifest: DatasetManifest = serde_json::from_str(&text).map_err(|error| {
-            failed(
-                Failure::Io,
-                format!("the manifest of the dataset is invalid: {error}"),
-            )
-        })?;
+        let manifest: DatasetManifest = serde_json::from_str(&text)
+            .map_err(io_failure("the manifest of the dataset is invalid"))?;
         Ok((text, manifest.files))
     }
 
@@ -317,12 +314,8 @@ impl Loader {
         let progress = self.progress.clone();
         let mut fetcher = self.fetcher.with_progress(move |_| progress.touch());
         fetcher.claimant = claimant;
-        BlobServer::start(fetcher, spool, missing_blobs).map_err(|error| {
-            failed(
-                Failure::Io,
-                format!("cannot open a socket for the executor: {error}"),
-            )
-        })
+        BlobServer::start(fetcher, spool, missing_blobs)
+            .map_err(io_failure("cannot open a socket for the executor"))
     }
 
     fn local_blob(&self, blob: BlobRef) -> LocalBlob {
@@ -333,15 +326,8 @@ impl Loader {
     }
 }
 
-fn total_bytes(files: &[DatasetFile]) -> u64 {
-    files.iter().map(|file| file.blob.bytes).sum()
-}
-
 fn read_manifest(json: &str) -> Result<PreparedManifest, AttemptEnd> {
-    serde_json::from_str(json).map_err(|error| {
-        let text = format!("the manifest of the prepared data is invalid: {error}");
-        failed(Failure::Io, text)
-    })
+    serde_json::from_str(json).map_err(io_failure("the manifest of the prepared data is invalid"))
 }
 
 /// How an attempt ends if its data cannot be downloaded.

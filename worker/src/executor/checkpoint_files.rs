@@ -147,10 +147,7 @@ impl ChunkWriter<'_> {
             self.flush()?;
         }
 
-        let blob = BlobRef {
-            digest: Digest(*self.hash.finalize().as_bytes()),
-            bytes: self.hash.count(),
-        };
+        let blob = BlobRef::hashed(&self.hash);
         if blob.bytes == 0 {
             return Ok(());
         }

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::messages::order::GpuLoad;
+use bonfire_launch::files::paths_in;
 use parking_lot::Mutex;
 
 use super::nvidia::GpuProcess;
@@ -280,13 +281,8 @@ fn read_number(folder: &Path, name: &str) -> Option<u64> {
 
 /// Reads an AMD GPU from the `folder` in which the kernel describes the device.
 fn read_amd(folder: &Path) -> Reading {
-    let mut sensors = fs::read_dir(folder.join("hwmon"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let microwatts = sensors.find_map(|sensor| {
-        read_number(&sensor.path(), "power1_average")
-            .or_else(|| read_number(&sensor.path(), "power1_input"))
+    let microwatts = paths_in(&folder.join("hwmon")).find_map(|sensor| {
+        read_number(&sensor, "power1_average").or_else(|| read_number(&sensor, "power1_input"))
     });
 
     Reading {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use bonfire_engine::CudaGpu;
+use bonfire_launch::files::entries_in;
 
 use super::nvrtc::{self, Version};
 
@@ -146,8 +147,7 @@ fn in_wheels(packages: &Path) -> Vec<Toolkit> {
 
 /// The entries of a folder whose names begin with `prefix`, sorted.
 pub(super) fn children(folder: &Path, prefix: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut paths: Vec<PathBuf> = entries
+    let mut paths: Vec<PathBuf> = entries_in(folder)
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix))
         .map(|entry| entry.path())
         .collect();

@@ -8,7 +8,7 @@ use bonfire_domain::id::WorkerId;
 use bonfire_domain::view::FleetDocument;
 use bonfire_store::ownership::LOCK_FILE;
 
-use super::{Owner, WORKERS, has_local_workers};
+use super::{Owner, has_local_workers, worker_folders};
 use crate::connect::Link;
 
 impl Link {
@@ -26,13 +26,9 @@ impl Link {
         }
 
         // The workers of `up` have ended with their coordinator. Their lock files have their ids.
-        let folders = fs::read_dir(data.join(WORKERS))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let ended: Vec<_> = folders
+        let ended: Vec<_> = worker_folders(data)
             .filter_map(|folder| {
-                let id = fs::read_to_string(folder.path().join(LOCK_FILE)).ok()?;
+                let id = fs::read_to_string(folder.join(LOCK_FILE)).ok()?;
                 Some(WorkerId(id.parse().ok()?).to_string())
             })
             .collect();

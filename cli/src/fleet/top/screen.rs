@@ -1,10 +1,11 @@
 //! The lines of `bonfire top`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bonfire_client::text;
 use bonfire_domain::view::alerts::AlertDocument;
 use bonfire_domain::view::{GpuCell, GpuState, JobOnMachine, MachineDocument, QueueDocument};
+use itertools::Itertools;
 
 use super::Fleet;
 use crate::fleet::queue::{time, user};
@@ -80,15 +81,13 @@ fn mark(state: GpuState) -> char {
 }
 
 fn summary(fleet: &Fleet, gpus: &[GpuRow<'_>]) -> String {
-    let mut counts = BTreeMap::<GpuState, usize>::new();
-    for row in gpus {
-        *counts.entry(row.gpu.state).or_default() += 1;
-    }
-
-    let states: Vec<String> = counts
+    let states = gpus
         .iter()
-        .map(|(state, count)| format!("{} {count} {}", mark(*state), state.name()))
-        .collect();
+        .map(|row| row.gpu.state)
+        .sorted()
+        .dedup_with_count()
+        .map(|(count, state)| format!("{} {count} {}", mark(state), state.name()))
+        .join("   ");
     let used = if gpus.is_empty() {
         let all: u32 = fleet.machines.iter().map(|machine| machine.slots).sum();
         let used: u32 = fleet
@@ -98,11 +97,7 @@ fn summary(fleet: &Fleet, gpus: &[GpuRow<'_>]) -> String {
             .sum();
         format!("{used} of {} in use", text::count(all.into(), "slot"))
     } else {
-        format!(
-            "{}:  {}",
-            text::count(gpus.len() as u64, "GPU"),
-            states.join("   ")
-        )
+        format!("{}:  {states}", text::count(gpus.len() as u64, "GPU"))
     };
 
     let trials: BTreeSet<_> = fleet.queue.running.iter().map(|one| &one.trial).collect();
@@ -199,8 +194,7 @@ fn memory(gpu: &GpuCell) -> Option<String> {
 }
 
 fn trials(jobs: &[JobOnMachine]) -> String {
-    let names: Vec<&str> = jobs.iter().map(|job| job.trial.as_str()).collect();
-    names.join(" ")
+    jobs.iter().map(|job| &job.trial).join(" ")
 }
 
 fn slot_table(machines: Vec<&MachineDocument>, width: u16) -> String {

@@ -2,7 +2,6 @@
 //! is one line, and no text looks like a field.
 
 use std::fmt::{self, Write};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bonfire_domain::WallMs;
 use bonfire_domain::model::secrets::Secrets;
@@ -82,9 +81,8 @@ pub(super) struct Record {
 
 impl Record {
     pub(super) fn new(level: Level, target: &'static str, fields: Fields) -> Record {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
         Record {
-            time: WallMs(since_epoch.unwrap_or_default().as_millis() as u64),
+            time: bonfire_client::documents::now(),
             level,
             target,
             fields,

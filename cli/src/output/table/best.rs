@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bonfire_client::text;
 use bonfire_domain::view::TrialRow;
+use itertools::Itertools;
 use serde_json::Value;
 
 use super::{WIDTH, state, values};
@@ -156,10 +157,7 @@ fn titles<'a>(rows: &[&'a TrialRow]) -> Vec<(&'a str, &'a str)> {
         .map(String::as_str)
         .collect();
     let short = |name: &'a str| name.rsplit('.').next().unwrap_or(name);
-    let mut uses: BTreeMap<&str, u32> = BTreeMap::new();
-    for name in &names {
-        *uses.entry(short(name)).or_default() += 1;
-    }
+    let uses = names.iter().copied().counts_by(short);
     let title = |name| {
         if uses[short(name)] == 1 {
             short(name)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bonfire_data::{Cell, Table};
 use bonfire_domain::view::comparison::{ComparedRow, ComparisonDocument, MetricResult, TextTable};
+use itertools::Itertools;
 
 use crate::output::drift::escape;
 use crate::sweep::plot::{Chart, ChartLine};
@@ -23,12 +24,7 @@ pub(super) fn markdown(document: &ComparisonDocument) -> String {
         };
         text.chars().map(escaped).collect::<String>()
     };
-    let line = |cells: &Vec<String>| {
-        format!(
-            "| {} |\n",
-            cells.iter().map(plain).collect::<Vec<_>>().join(" | ")
-        )
-    };
+    let line = |cells: &Vec<String>| format!("| {} |\n", cells.iter().map(plain).join(" | "));
     let table = |table: &TextTable| {
         let rule = format!("|---|{}---|\n", "--:|".repeat(table.header.len() - 2));
         let rows: String = table.rows.iter().map(line).collect();

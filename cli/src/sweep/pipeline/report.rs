@@ -95,9 +95,5 @@ pub(super) async fn report(
         parts.join("\n")
     })?;
 
-    Ok(if is_complete {
-        Exit::Done
-    } else {
-        Exit::Failed
-    })
+    Ok(Exit::done_if(is_complete))
 }

@@ -18,6 +18,7 @@ use bonfire_domain::model::step_settings::{self, MEMORY};
 use bonfire_domain::spec::nearest;
 use bonfire_domain::view::{StepRun, StepRuns};
 use bonfire_proto::bodies::{ContinuedStep, ResumeBody, StepBody};
+use itertools::Itertools;
 use serde::Serialize;
 
 use crate::args::PlanArgs;
@@ -73,7 +74,7 @@ pub fn check_forced(args: &PlanArgs, files: &[SpecFile]) -> Result<(), Error> {
     };
     let hint = match nearest(unknown, steps()) {
         Some(step) => format!("did you mean {step}?"),
-        None => format!("its steps are {}", steps().collect::<Vec<_>>().join(", ")),
+        None => format!("its steps are {}", steps().join(", ")),
     };
     let path = files[0].path.display();
     Err(Error::invalid(format!("{flag} {unknown}: {path} has no such step")).hint(hint))
@@ -186,11 +187,9 @@ impl Resumption {
         if refusals.is_empty() {
             return Ok(());
         }
-        let lines: Vec<String> = refusals.iter().map(|line| text::visible(line)).collect();
-        Err(Error::invalid(format!(
-            "nothing was started or changed:\n{}",
-            lines.join("\n")
-        )))
+        let lines = refusals.iter().map(|line| text::visible(line)).join("\n");
+        let text = format!("nothing was started or changed:\n{lines}");
+        Err(Error::invalid(text))
     }
 
     /// Moves the files away that the new runs in place could take for their own. Also returns a
@@ -208,12 +207,7 @@ impl Resumption {
                 .iter()
                 .chain(&leftovers.shards)
                 .collect();
-            let here = file
-                .spec
-                .program
-                .as_ref()
-                .and_then(|program| program.here.as_ref());
-            if let Some(here) = here
+            if let Some(here) = file.spec.here()
                 && matches!(self.decision(file), Decision::Runs { .. })
                 && !names.is_empty()
             {

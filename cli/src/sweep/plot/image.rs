@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use bonfire_client::text::number;
 use font8x8::UnicodeFonts;
+use itertools::Itertools;
 
 use super::{Chart, segments, ticks};
 use crate::output::drift::escape;
@@ -98,12 +99,7 @@ fn draw(chart: &Chart, canvas: &mut dyn Canvas) {
         canvas.line(&points, colour, width);
     }
 
-    let named = chart
-        .lines
-        .iter()
-        .enumerate()
-        .filter(|(_, line)| !line.name.is_empty());
-    for (row, (index, line)) in named.enumerate() {
+    for (row, (index, line)) in chart.named_lines().enumerate() {
         let at = (WIDTH - RIGHT - 6.0, TOP + 14.0 + 16.0 * row as f64);
         canvas.text(at, Anchor::End, &line.name, COLOURS[index % COLOURS.len()]);
     }
@@ -117,30 +113,29 @@ fn css([r, g, b]: Colour) -> String {
 
 impl Canvas for Svg {
     fn area(&mut self, outline: &[(f64, f64)], colour: Colour) {
-        let points: Vec<String> = outline
+        let points = outline
             .iter()
             .map(|(x, y)| format!("{x:.1},{y:.1}"))
-            .collect();
+            .join(" ");
         if !points.is_empty() {
+            // Writing to a string cannot fail.
             let _ = writeln!(
                 self.0,
-                "<polygon points=\"{}\" fill=\"{}\" opacity=\"0.2\"/>",
-                points.join(" "),
+                "<polygon points=\"{points}\" fill=\"{}\" opacity=\"0.2\"/>",
                 css(colour)
             );
         }
     }
 
     fn line(&mut self, points: &[(f64, f64)], colour: Colour, width: f64) {
-        let mut path = String::new();
-        for (index, (x, y)) in points.iter().enumerate() {
-            // Writing to a string cannot fail.
-            let _ = write!(path, "{}{x:.1},{y:.1}", if index == 0 { "M" } else { "L" });
-        }
+        let path = points
+            .iter()
+            .map(|(x, y)| format!("{x:.1},{y:.1}"))
+            .join("L");
         if !path.is_empty() {
             let _ = writeln!(
                 self.0,
-                "<path d=\"{path}\" fill=\"none\" stroke=\"{}\" stroke-width=\"{width}\"/>",
+                "<path d=\"M{path}\" fill=\"none\" stroke=\"{}\" stroke-width=\"{width}\"/>",
                 css(colour)
             );
         }

@@ -75,12 +75,7 @@ pub fn draw(chart: &Chart) -> String {
         "{:>MARGIN$}  {first}{:^room$}{last}\n",
         "", chart.x
     ));
-    let named = chart
-        .lines
-        .iter()
-        .enumerate()
-        .filter(|(_, line)| !line.name.is_empty());
-    for (index, line) in named {
+    for (index, line) in chart.named_lines() {
         let last = line.points.iter().rev().find(|point| point.1.is_finite());
         let value = last.map_or_else(String::new, |point| number(point.1));
         let colour = COLOURS[index % COLOURS.len()];

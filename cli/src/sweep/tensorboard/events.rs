@@ -82,11 +82,7 @@ impl Hyperparameter {
     }
 
     pub(super) fn text(value: &Value) -> Hyperparameter {
-        Hyperparameter::Text(
-            value
-                .as_str()
-                .map_or_else(|| value.to_string(), str::to_owned),
-        )
+        Hyperparameter::Text(bonfire_client::text::exact(value))
     }
 }
 

@@ -1,11 +1,12 @@
 //! Keeps the rows on which the source of a warm start was trained out of its validation and test.
 
 use bonfire_client::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
-use bonfire_client::dataset::files::total_bytes;
 use bonfire_client::sweep::submit::Submission;
 use bonfire_client::{Client, Error, documents};
 use bonfire_data::Fingerprints;
-use bonfire_domain::dataset::{DatasetManifest, Encoding, ModelLayout, SeenRows, parse_version};
+use bonfire_domain::dataset::{
+    DatasetManifest, Encoding, ModelLayout, SeenRows, parse_version, total_bytes,
+};
 use bonfire_domain::glob;
 use bonfire_domain::spec::{Separate, Spec, SplitBy};
 
@@ -124,7 +125,7 @@ async fn count(
     let lacks_rows = "this fleet does not have its rows";
     let old_dataset = documents::manifest(&client.fleet, source.dataset.ok_or(lacks_rows)?).await;
     let old_dataset = old_dataset.map_err(|_| lacks_rows)?;
-    if total_bytes(&old_dataset) + total_bytes(dataset) > MEDIA_BYTES_MAX {
+    if total_bytes(&old_dataset.files) + total_bytes(&dataset.files) > MEDIA_BYTES_MAX {
         return Err("the datasets are too large to compare");
     }
 

@@ -293,7 +293,7 @@ fn log_ended_tokens(before: &ValidTokens, tokens: &[NamedToken], now: WallMs) {
     }
 }
 
-/// The time of the system clock, by which tokens expire.
+/// The time of the system clock, by which tokens expire. 0 if it is before 1970.
 pub(crate) fn system_time() -> WallMs {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     WallMs(since.map_or(0, |since| since.as_millis() as u64))

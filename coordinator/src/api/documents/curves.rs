@@ -260,9 +260,8 @@ pub(super) fn sweeps_of_dataset(cluster: &Cluster, name: &str) -> serde_json::Va
         .map(Vec::as_slice)
         .unwrap_or_default();
 
-    let mut sweeps: Vec<_> = cluster.sweeps().collect();
-    sweeps.reverse();
-    let entries = sweeps.into_iter().filter_map(|sweep| {
+    let sweeps: Vec<_> = cluster.sweeps().collect();
+    let entries = sweeps.into_iter().rev().filter_map(|sweep| {
         let version = sweep.dataset?;
         let dataset = if versions.contains(&version) {
             name

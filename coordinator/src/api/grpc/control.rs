@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bonfire_proto::pb;
 use bonfire_proto::pb::control_server::Control;
-use bonfire_proto::wire::{Action, Ask, Document, Submit};
+use bonfire_proto::wire::{Action, Ask, Submit};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -28,17 +28,8 @@ const WATCH_PAUSE_MAX: Duration = Duration::from_secs(5);
 const WATCH_PAUSE_FACTOR: u32 = 10;
 
 pub(super) struct ControlService {
-    attachments: Attachments,
-    context: Context,
-}
-
-impl ControlService {
-    pub(super) fn new(context: Context, attachments: Attachments) -> ControlService {
-        ControlService {
-            attachments,
-            context,
-        }
-    }
+    pub(super) attachments: Attachments,
+    pub(super) context: Context,
 }
 
 fn name_response(name: String) -> Response<pb::Named> {
@@ -129,7 +120,7 @@ impl Control for ControlService {
     ) -> Result<Response<pb::ChangeReply>, Status> {
         let request = request.into_inner().try_into()?;
         let changed = changes::change(&self.context, request).await?;
-        Ok(Response::new(changed.into()))
+        Ok(Response::new(changed))
     }
 
     async fn ask(
@@ -197,7 +188,7 @@ impl Control for ControlService {
     ) -> Result<Response<pb::Document>, Status> {
         let path = request.into_inner().path;
         let document = documents::get(&self.context, &path).await?;
-        Ok(Response::new(document.into()))
+        Ok(Response::new(document))
     }
 
     type ReadStream = Pin<Box<dyn Stream<Item = Result<pb::Document, Status>> + Send>>;
@@ -238,14 +229,14 @@ impl Control for ControlService {
 async fn send_changes(
     context: Context,
     path: String,
-    first: Document,
+    first: pb::Document,
     documents: mpsc::Sender<Result<pb::Document, Status>>,
 ) {
     let mut log_changes = context.app.changes();
     let mut metric_changes = context.tracker.changes();
     let mut last_sent = first.json.clone();
     let mut pause = WATCH_PAUSE_MIN;
-    let mut next = Some(Ok(first.into()));
+    let mut next = Some(Ok(first));
     loop {
         if let Some(message) = next.take() {
             let failed = message.is_err();
@@ -274,7 +265,7 @@ async fn send_changes(
         match documents::get(&context, &path).await {
             Ok(document) if document.json != last_sent => {
                 last_sent = document.json.clone();
-                next = Some(Ok(document.into()));
+                next = Some(Ok(document));
             }
             Ok(_) => {}
             Err(error) => next = Some(Err(error.into())),

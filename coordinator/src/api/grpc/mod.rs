@@ -47,12 +47,13 @@ impl Readiness {
 /// Builds the routes of all gRPC services: bonfire's own services, health and reflection.
 pub(crate) async fn routes(context: &Context) -> (Routes, Readiness) {
     let attachments = attach::Attachments::default();
-    let control = ControlServer::new(control::ControlService::new(
-        context.clone(),
-        attachments.clone(),
-    ))
-    .max_decoding_message_size(MESSAGE_BYTES_MAX)
-    .max_encoding_message_size(DOCUMENT_BYTES_MAX);
+    let service = control::ControlService {
+        attachments: attachments.clone(),
+        context: context.clone(),
+    };
+    let control = ControlServer::new(service)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(DOCUMENT_BYTES_MAX);
     let worker = WorkerServer::new(worker::WorkerService::new(context.clone(), attachments))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);

@@ -84,16 +84,18 @@ pub(super) async fn post(State(context): State<Context>, uri: Uri, body: Bytes) 
             return error_response(StatusCode::NOT_FOUND, text);
         }
     };
-    answer.unwrap_or_else(|error| command_error(&error))
+    answer.into_response()
 }
 
 /// An error as JSON. The problems of a spec are also listed one by one.
-pub(super) fn command_error(error: &CommandError) -> Response {
-    let mut body = ErrorBody::new(error.to_string());
-    if let CommandError::Problems(problems) = error {
-        body.problems = problems.iter().map(ProblemBody::from).collect();
+impl IntoResponse for CommandError {
+    fn into_response(self) -> Response {
+        let mut body = ErrorBody::new(self.to_string());
+        if let CommandError::Problems(problems) = &self {
+            body.problems = problems.iter().map(ProblemBody::from).collect();
+        }
+        (status_code(&self), axum::Json(body)).into_response()
     }
-    (status_code(error), axum::Json(body)).into_response()
 }
 
 fn json_response(answer: impl Serialize) -> Response {
@@ -108,7 +110,7 @@ async fn ask(
     // An empty body is allowed, because all fields have defaults.
     let body = if body.is_empty() { b"{}" } else { body };
     let request_id = read::<AskBody>(body)?.request;
-    let request = Ask::new(sweep, request_id).map_err(invalid_request)?;
+    let request = Ask::new(sweep, request_id).map_err(CommandError::invalid)?;
     asks::ask(context, request).await
 }
 
@@ -124,7 +126,7 @@ async fn tell(
         metrics,
     } = body.check().map_err(CommandError::InvalidRequest)?;
     let tell = Tell::new(trial, attempt, report).and_then(|tell| tell.with_metrics(metrics));
-    asks::tell(context, tell.map_err(invalid_request)?).await
+    asks::tell(context, tell.map_err(CommandError::invalid)?).await
 }
 
 async fn edit(context: &Context, sweep: String, body: &[u8]) -> Result<Edited, CommandError> {
@@ -141,17 +143,15 @@ async fn edit(context: &Context, sweep: String, body: &[u8]) -> Result<Edited, C
     })
 }
 
-fn invalid_request(error: impl std::fmt::Display) -> CommandError {
-    CommandError::InvalidRequest(error.to_string())
-}
-
 fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, CommandError> {
     // Checked here, because serde would also accept a JSON array of the field values.
     if body.trim_ascii_start().first() != Some(&b'{') {
-        return Err(invalid_request("the request body must be a JSON object"));
+        return Err(CommandError::invalid(
+            "the request body must be a JSON object",
+        ));
     }
     serde_json::from_slice(body)
-        .map_err(|e| invalid_request(format!("the request body is invalid: {e}")))
+        .map_err(|e| CommandError::invalid(format!("the request body is invalid: {e}")))
 }
 
 pub(super) fn status_code(error: &CommandError) -> StatusCode {

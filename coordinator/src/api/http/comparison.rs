@@ -14,7 +14,7 @@ use bonfire_store::StoreError;
 use http::StatusCode;
 use tokio::task::spawn_blocking;
 
-use super::{document_error, error_response};
+use super::{document_error, error_response, failed};
 use crate::access::caller::submitter;
 use crate::api::context::Context;
 use crate::tracking::ancestors::chain;
@@ -25,10 +25,6 @@ const METRICS_MAX: usize = 20;
 
 pub(super) fn routes() -> Router<Context> {
     Router::new().route("/v1/comparison", get(comparison))
-}
-
-fn failed(error: impl ToString) -> Response {
-    error_response(StatusCode::INTERNAL_SERVER_ERROR, error)
 }
 
 async fn comparison(

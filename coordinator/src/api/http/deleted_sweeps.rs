@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 use super::datasets::{DeleteError, descriptions};
 use super::document_error;
 use crate::api::context::Context;
-use crate::api::documents::DocumentError;
+use crate::api::documents::{DocumentError, failed};
 use crate::replication::replicator::BlobStore;
 
 /// Maximum number of sets of prepared rows that one command deletes.
@@ -181,8 +181,4 @@ async fn replace_segment(
         context.app.propose(command).await?;
     }
     Ok(())
-}
-
-fn failed(error: impl std::fmt::Display) -> DocumentError {
-    DocumentError::Failed(error.to_string())
 }

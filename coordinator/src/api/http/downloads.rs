@@ -32,7 +32,7 @@ use serde::de::DeserializeOwned;
 use self::archive::{Content, Entry};
 use super::mlflow::redaction;
 use super::pages::file_body;
-use super::{HttpError, document_error, error_response};
+use super::{HttpError, document_error, error_response, failed};
 use crate::access::tokens::{file_keys, system_time};
 use crate::api::auth::bearer_secret;
 use crate::api::context::Context;
@@ -73,10 +73,6 @@ fn attachment(name: &str, extension: &str, body: Body) -> Response {
         (header::CACHE_CONTROL, "no-store"),
     ];
     (headers, body).into_response()
-}
-
-fn failed(error: impl ToString) -> Response {
-    error_response(StatusCode::INTERNAL_SERVER_ERROR, error)
 }
 
 fn refused(text: String) -> Response {

@@ -5,12 +5,11 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 use axum::{Json, Router};
 use bonfire_proto::bodies::{FeatureQuery, FeatureRows};
-use bonfire_records::{self as runs, Code, DataWrite, FeaturesWrite, Refusal, RunsError, Write};
+use bonfire_records::{self as runs, DataWrite, FeaturesWrite, Write};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::HttpError;
-use super::asks::command_error;
+use super::{HttpError, invalid};
 use crate::api::context::Context;
 use crate::api::owners::check_dataset;
 
@@ -48,18 +47,13 @@ async fn find(State(context): State<Context>, body: Bytes) -> Result<Json<Featur
     Ok(Json(FeatureRows { rows: rows.await? }))
 }
 
-fn invalid(message: String) -> HttpError {
-    let code = Code::Invalid;
-    RunsError::from(Refusal { code, message }).into()
-}
-
 async fn publish(
     State(context): State<Context>,
     Path(view): Path<String>,
     Json(write): Json<FeaturesWrite>,
 ) -> Result<Response, HttpError> {
     if let Err(error) = check_dataset(&context, &view).await {
-        return Ok(command_error(&error));
+        return Ok(error.into_response());
     }
     let write = Write::Data(DataWrite::Features(FeaturesWrite { view, ..write }));
     context.runs.write(write).await?;

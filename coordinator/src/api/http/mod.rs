@@ -34,7 +34,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use bonfire_proto::bodies::ErrorBody;
 use bonfire_proto::client::{Cause, NO_LEADER};
-use bonfire_records::{Code, RunsError};
+use bonfire_records::{Code, Refusal, RunsError};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, Uri, header};
 use tokio_stream::StreamExt;
@@ -117,13 +117,17 @@ fn error_response(code: StatusCode, text: impl ToString) -> Response {
     (code, Json(ErrorBody::new(text.to_string()))).into_response()
 }
 
+fn failed(error: impl ToString) -> Response {
+    error_response(StatusCode::INTERNAL_SERVER_ERROR, error)
+}
+
 /// An error from the runs database, as an HTTP response.
+#[derive(derive_more::From)]
 struct HttpError(RunsError);
 
-impl From<RunsError> for HttpError {
-    fn from(error: RunsError) -> HttpError {
-        HttpError(error)
-    }
+fn invalid(message: String) -> HttpError {
+    let code = Code::Invalid;
+    HttpError(Refusal { code, message }.into())
 }
 
 impl IntoResponse for HttpError {

@@ -9,6 +9,7 @@ use bonfire_records::{
     self as runs, Deployment, MonitorReport, RETRAIN_ALERT, Report, RetrainEffect, RunsError,
     ServingWrite, Write, WriteResult,
 };
+use itertools::Itertools;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -138,16 +139,12 @@ fn alert_messages(deployment: &Deployment, report: &MonitorReport) -> Vec<Value>
 /// The input columns whose population stability index (PSI) is above a limit, each with what has
 /// changed. The columns with the highest PSI come first.
 fn changed_columns(report: &MonitorReport, limit: f64) -> Vec<Value> {
-    let mut changed: Vec<_> = report
+    report
         .columns
         .iter()
         .filter_map(|column| Some((column, column.drift?.psi)))
         .filter(|(_, psi)| *psi > limit)
-        .collect();
-    changed.sort_by(|(_, a), (_, b)| b.total_cmp(a));
-
-    let described = changed
-        .into_iter()
+        .sorted_by(|(_, a), (_, b)| b.total_cmp(a))
         .take(ALERT_COLUMNS_MAX)
         .map(|(column, psi)| {
             json!({
@@ -158,8 +155,8 @@ fn changed_columns(report: &MonitorReport, limit: f64) -> Vec<Value> {
                 "unknown": column.unknown,
                 "example": column.example,
             })
-        });
-    described.collect()
+        })
+        .collect()
 }
 
 /// Sends an alert for each threshold that was crossed in the last hour. Also retrains the model if

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, FromRef, Path, State};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use axum::routing::{post, put};
 use axum::{Json, Router};
 use bonfire_domain::Digest;
@@ -21,7 +21,6 @@ use http::{HeaderMap, Method, header};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::asks::command_error;
 use super::blobs::{
     BlobState, content_response, download_blob, parse_range, range_not_satisfiable, upload_blob,
 };
@@ -69,19 +68,15 @@ pub(super) fn routes() -> Router<Context> {
 async fn terms(
     State(context): State<Context>,
     Json(Inquiry { mut writer, bytes }): Json<Inquiry>,
-) -> Response {
+) -> Result<Json<OutputPolicy>, CommandError> {
     writer.id = context.restore_mark.attempt(writer.id);
     let id = writer.id;
     let blobs = &context.blobs;
     let limits = &context.limits;
-    let standing = match context
+    let standing = context
         .app
         .read(move |view| view.cluster.writer_status(&writer))
-        .await
-    {
-        Ok(standing) => standing,
-        Err(error) => return command_error(&error.into()),
-    };
+        .await?;
 
     let any_blob = blobs.local.path(Digest([0; 32]));
     let disk = if blobs.store.is_none() {
@@ -101,17 +96,20 @@ async fn terms(
         // Workers of the previous release need a number to store the outputs of their last trials.
         keep_seconds: limits.output_keep_seconds.or(Some(u64::MAX)),
     };
-    Json(terms).into_response()
+    Ok(Json(terms))
 }
 
 /// Records the output files that a worker has uploaded. Success means that the log lists the files,
 /// so the worker may delete its copies.
-async fn delivery(State(context): State<Context>, Json(mut delivery): Json<Delivery>) -> Response {
+async fn delivery(
+    State(context): State<Context>,
+    Json(mut delivery): Json<Delivery>,
+) -> Result<Json<()>, CommandError> {
     delivery.writer.id = context.restore_mark.attempt(delivery.writer.id);
     let id = delivery.writer.id;
     let stored = store(&context, delivery).await;
     context.blobs.reservations.release(id, Instant::now());
-    stored.map_or_else(|error| command_error(&error), |()| Json(()).into_response())
+    stored.map(Json)
 }
 
 fn is_valid_file_set(set: &FileSet) -> bool {

@@ -4,7 +4,7 @@
 mod archive;
 
 use axum::extract::{Path, Query, State};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use bonfire_domain::admission::Notices;
@@ -21,8 +21,7 @@ use http::StatusCode;
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
 
-use super::asks::command_error;
-use super::{document_error, error_response};
+use super::{document_error, error_response, failed};
 use crate::access::caller::{submitter, user};
 use crate::api::commands;
 use crate::api::context::Context;
@@ -130,10 +129,6 @@ impl SelectedTrial {
             _ => Err(format!("the stored files of {label} are damaged")),
         }
     }
-}
-
-fn failed(error: impl ToString) -> Response {
-    error_response(StatusCode::INTERNAL_SERVER_ERROR, error)
 }
 
 async fn provenance(
@@ -265,6 +260,6 @@ async fn repeat(
     };
     let sweep = commands::submit(&context, request)
         .await
-        .map_err(|error| command_error(&error))?;
+        .map_err(IntoResponse::into_response)?;
     Ok((StatusCode::CREATED, Json(Submitted { sweep, notices })))
 }

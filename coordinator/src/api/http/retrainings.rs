@@ -5,11 +5,11 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
 use bonfire_domain::leader::retraining::{JobResult, Retraining};
-use bonfire_records::{self as runs, Code, Refusal, RunsError};
+use bonfire_records::{self as runs, RunsError};
 use http::StatusCode;
 use serde_json::json;
 
-use super::{HttpError, error_response};
+use super::{HttpError, error_response, invalid};
 use crate::api::context::Context;
 use crate::controllers::retraining::StoredDeployment;
 
@@ -22,11 +22,6 @@ pub(super) fn routes() -> Router<Context> {
 async fn read(context: &Context, name: String) -> Result<StoredDeployment, RunsError> {
     let read = move |db: &_| StoredDeployment::read(db, runs::deployment(db, &name)?);
     context.runs.read(read).await
-}
-
-fn invalid(message: String) -> HttpError {
-    let code = Code::Invalid;
-    RunsError::from(Refusal { code, message }).into()
 }
 
 /// Starts a retraining and returns it. If a retraining is already producing a new version, returns

@@ -16,7 +16,7 @@ use bonfire_domain::leader::retraining::Retraining;
 use bonfire_domain::view::selector;
 use bonfire_proto::bodies::{Announcement, DeploymentDocument, ServerDocument};
 use bonfire_proto::tls::{self, Connector};
-use bonfire_records::{self as runs, Code, Deployment, Refusal, RunsError, ServingWrite, Write};
+use bonfire_records::{self as runs, Deployment, RunsError, ServingWrite, Write};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full};
@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{HttpError, error_response};
+use super::{HttpError, error_response, invalid};
 use crate::access::caller::submitter;
 use crate::access::permissions::Group;
 use crate::api::auth::require;
@@ -144,9 +144,7 @@ async fn put(
 ) -> Result<Json<DeploymentDocument>, HttpError> {
     new.name.clone_from(&name);
     if let Err(error) = hidden_addresses::restore(&context, &mut new).await {
-        let code = Code::Invalid;
-        let message = error.to_string();
-        return Err(RunsError::from(Refusal { code, message }).into());
+        return Err(invalid(error.to_string()));
     }
 
     // `document` puts the name of the current retraining's sweep into `retraining`, and clients
@@ -170,7 +168,7 @@ async fn put(
 }
 
 /// Refuses a deployment if files for its retraining were deleted since they were uploaded.
-async fn check_new_blobs(context: &Context, new: &Deployment) -> Result<(), RunsError> {
+async fn check_new_blobs(context: &Context, new: &Deployment) -> Result<(), HttpError> {
     let referenced = context.runs.read(references::uncounted).await?;
     for digest in references::of_deployment(new) {
         if referenced.contains(&digest) {
@@ -188,8 +186,7 @@ async fn check_new_blobs(context: &Context, new: &Deployment) -> Result<(), Runs
                 "the file {} for retraining has just been deleted: apply the deployment again",
                 digest.short()
             );
-            let code = Code::Invalid;
-            return Err(Refusal { code, message }.into());
+            return Err(invalid(message));
         }
     }
 
@@ -212,10 +209,8 @@ async fn register(
     Json(server): Json<Announcement>,
 ) -> Result<Json<Value>, HttpError> {
     if context.is_encrypted && server.certificate.is_none() {
-        let code = Code::Invalid;
-        let message =
-            "this fleet encrypts, but the server has no certificate: upgrade its worker".to_owned();
-        return Err(RunsError::from(Refusal { code, message }).into());
+        let message = "this fleet encrypts, but the server has no certificate: upgrade its worker";
+        return Err(invalid(message.to_owned()));
     }
 
     let label = server.trial.clone();

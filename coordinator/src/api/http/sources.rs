@@ -11,10 +11,10 @@ use bonfire_records::{self as runs, DataWrite, Write};
 use http::StatusCode;
 use serde_json::Value;
 
-use super::asks::command_error;
 use super::{HttpError, error_response};
 use crate::access::permissions::Group;
 use crate::api::auth::require;
+use crate::api::commands::CommandError;
 use crate::api::context::Context;
 use crate::api::owners::{NameOwnership, check_dataset};
 
@@ -44,7 +44,7 @@ async fn show(State(context): State<Context>, Path(dataset): Path<String>) -> Re
             format!("no dataset is named {dataset}"),
         ),
         Ok(NameOwnership::Taken(refusal)) => error_response(StatusCode::FORBIDDEN, refusal),
-        Err(error) => command_error(&error.into()),
+        Err(error) => CommandError::from(error).into_response(),
     }
 }
 
@@ -57,7 +57,7 @@ async fn put(
         let name = dataset.clone();
         let old = context.runs.read(move |db| runs::source(db, &name)).await;
         if !old.is_ok_and(|old| only_adds_join(&source, &old)) {
-            return Ok(command_error(&error));
+            return Ok(error.into_response());
         }
     }
 

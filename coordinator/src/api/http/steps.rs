@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use axum::extract::{DefaultBodyLimit, Path, State};
-use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
 use bonfire_domain::admission::Stage;
@@ -12,14 +11,12 @@ use bonfire_domain::spec::Spec;
 use bonfire_domain::view::{StepRuns, StepRunsQuery, selector, step_runs};
 use bonfire_proto::bodies::{ResumeBody, StepBody, StepRows};
 
-use super::asks::command_error;
 use crate::access::caller::user;
-use crate::api::commands::{CommandError, find};
+use crate::api::commands::{CommandError, admit_spec, find};
 use crate::api::context::Context;
 use crate::api::inputs::NO_SUCH_SWEEP;
 use crate::api::resumed_steps;
 use crate::app::AppError;
-use crate::controllers::admission::admit;
 
 /// Maximum size of a body. All steps of a pipeline become one entry of the log.
 const BODY_BYTES_MAX: usize = 8 << 20;
@@ -31,12 +28,6 @@ pub(super) fn routes() -> Router<Context> {
         .route("/v1/steps/resume", post(resume))
         .route("/v1/steps/{name}/rows", post(set_rows))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-}
-
-impl IntoResponse for CommandError {
-    fn into_response(self) -> Response {
-        command_error(&self)
-    }
 }
 
 async fn submit(
@@ -81,8 +72,7 @@ async fn set_rows(
             .map(|sweep| (sweep.id, Arc::clone(&sweep.spec))))
     });
     let (sweep, stored_spec) = lookup.await?.ok_or(NO_SUCH_SWEEP)?;
-    let sent_spec = Spec::from_canonical(&rows.spec)
-        .map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
+    let sent_spec = Spec::from_canonical(&rows.spec).map_err(CommandError::invalid)?;
 
     // The job must not change the resources and limits: only the stored values were checked against
     // the owner's permissions, at submission.
@@ -96,15 +86,8 @@ async fn set_rows(
         ..sent_spec
     };
 
-    let admitted = admit(
-        &context.app,
-        &context.pools,
-        spec,
-        Stage::Completed,
-        Some(rows.dataset),
-    )
-    .await?;
-    let spec = admitted.map_err(CommandError::Problems)?.spec.canonical();
+    let admitted = admit_spec(&context, spec, Stage::Completed, Some(rows.dataset)).await?;
+    let spec = admitted.spec.canonical();
 
     context
         .app

@@ -28,7 +28,6 @@ use tokio::task::spawn_blocking;
 use tokio_util::io::ReaderStream;
 
 use self::archive::Archive;
-use super::asks::command_error;
 use super::blobs::{self, BlobState, UploadOutcome, UploadQuery, next_chunk};
 use super::{error_response, stored_blobs};
 use crate::api::commands::{self, CommandError};
@@ -105,7 +104,7 @@ pub(super) async fn post(
             let location = [(header::LOCATION, format!("/v1/sweeps/{}", submitted.sweep))];
             (status, location, Json(submitted)).into_response()
         }
-        Err(SubmitError::Command(error)) => command_error(&error),
+        Err(SubmitError::Command(error)) => error.into_response(),
         Err(SubmitError::Request(status, text)) => error_response(status, text),
     }
 }

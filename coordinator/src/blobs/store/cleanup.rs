@@ -59,8 +59,7 @@ impl Store {
                 listed.retain(|(digest, _)| blobs.is_marked_for_deletion(digest));
                 listed
             })
-            .await
-            .map_err(StoreFault::unavailable)?;
+            .await?;
 
         let mut names = Vec::new();
         let retained = self.retained(users).await?;
@@ -81,11 +80,7 @@ impl Store {
         age: Duration,
     ) -> Result<Vec<Digest>, StoreFault> {
         let read = move |view: &View<'_>| age_of_orphans(view.cluster, system_time(), age);
-        let orphan_age = users
-            .app
-            .read(read)
-            .await
-            .map_err(StoreFault::unavailable)?;
+        let orphan_age = users.app.read(read).await?;
         self.0.cache.lock().blobs.retain(|_, blob| {
             blob.last_requested
                 .is_some_and(|time| time.elapsed() < orphan_age)
@@ -97,14 +92,8 @@ impl Store {
 
         let files = self.list(Area::Files).await?;
         let blobs = self.list(Area::Blobs).await?;
-        let cluster = users
-            .app
-            .snapshot()
-            .await
-            .map_err(StoreFault::unavailable)?;
-        let used = References::read(cluster.clone(), &users.runs)
-            .await
-            .map_err(StoreFault::unavailable)?;
+        let cluster = users.app.snapshot().await?;
+        let used = References::read(cluster.clone(), &users.runs).await?;
         let retained = self.retained(users).await?;
         let is_needed =
             |area, digest: &Digest| used.has(area, digest) || retained.has(area, digest);

@@ -155,8 +155,7 @@ impl Lease {
         let Some(marker) = Marker::read(client).await? else {
             let has_blobs = app
                 .read(|view| references_stored_blobs(view.cluster))
-                .await
-                .map_err(StoreFault::unavailable)?;
+                .await?;
             return if has_blobs || self.client.initialized() {
                 Err(no_marker(&record.address))
             } else {
@@ -165,16 +164,11 @@ impl Lease {
         };
 
         marker.check_owner(&record)?;
-        let index = app
-            .read(|view| view.cluster.applied().0)
-            .await
-            .map_err(StoreFault::unavailable)?;
+        let index = app.read(|view| view.cluster.applied().0).await?;
         let position = (self.parts.generation, index);
 
         if let Some(stamp) = marker.stamp {
-            let own_stamps = stamps::read(&self.parts.runs)
-                .await
-                .map_err(StoreFault::unavailable)?;
+            let own_stamps = stamps::read(&self.parts.runs).await?;
             if !own_stamps.contains(&stamp) {
                 return Err(superseded(&record.address));
             }
@@ -225,15 +219,12 @@ impl Lease {
             {
                 // This directory may be a copy that was made between the last renewal and the last
                 // uploads. It would not know those blobs, so they are protected from deletion.
-                let cluster = app.snapshot().await.map_err(StoreFault::unavailable)?;
-                let references = References::read(cluster, runs)
-                    .await
-                    .map_err(StoreFault::unavailable)?;
+                let cluster = app.snapshot().await?;
+                let references = References::read(cluster, runs).await?;
                 retained_blobs::retain_unknown(client, &references).await?;
             }
 
-            let now = i64::try_from(clock.wall().0).unwrap_or(i64::MAX);
-            let running = is_running.then_some(now);
+            let running = is_running.then_some(clock.milliseconds());
             let mut marker =
                 Marker::new(&attachment.record(), position.unwrap_or_default(), running);
             marker.lock.clone_from(&attachment.lock);

@@ -242,14 +242,8 @@ impl Store {
 
         let released =
             release_until.map_or_else(RetainedBlobs::default, |time| remaining.take_until(time));
-        let cluster = users
-            .app
-            .snapshot()
-            .await
-            .map_err(StoreFault::unavailable)?;
-        let used = References::read(cluster, &users.runs)
-            .await
-            .map_err(StoreFault::unavailable)?;
+        let cluster = users.app.snapshot().await?;
+        let used = References::read(cluster, &users.runs).await?;
         let mut space = BackupSpace {
             count: remaining.lists.len(),
             ..BackupSpace::default()

@@ -8,6 +8,7 @@ use bonfire_domain::view::{self, BestDocument, value_name};
 use bonfire_domain::{Digest, WallMs};
 use bonfire_mlflow::names;
 use bonfire_records::{Metric, OWNER_TAG, Pair, Run, RunData};
+use itertools::Itertools;
 
 use crate::config::CoordinatorConfig;
 use crate::tracking::trial_runs::{EXCLUDED_TAG, PAUSES_TAG, trial_run};
@@ -111,10 +112,7 @@ impl Links {
 pub(super) fn sweep_tag(sweep: &Sweep) -> Pair {
     // The start time is left out, because corrections of the clock change it.
     let identity = format!("{} {} {}", sweep.name, sweep.id.0, sweep.request);
-    Pair {
-        key: SWEEP_ID_TAG.to_owned(),
-        value: Digest::of(identity.as_bytes()).hex()[..32].to_owned(),
-    }
+    Pair::new(SWEEP_ID_TAG, &Digest::of(identity.as_bytes()).hex()[..32])
 }
 
 /// The key of a trial's run. After a restore from a backup, another trial may get the same number.
@@ -200,10 +198,11 @@ impl RunDescription {
     /// Adds the confirmed mean and the results on the test rows.
     fn set_further_results(&mut self, best: Option<&BestDocument>) {
         let results = best.map(BestDocument::further_results).unwrap_or_default();
-        let texts = results
+        let text = results
             .iter()
-            .map(|(name, value)| format!("{name} {value}"));
-        self.tag(RESULTS_TAG, &texts.collect::<Vec<_>>().join(", "));
+            .map(|(name, value)| format!("{name} {value}"))
+            .join(", ");
+        self.tag(RESULTS_TAG, &text);
 
         let time = self.ended.unwrap_or(self.started);
         let metric = |(name, value): (String, f64)| Metric {
@@ -330,11 +329,7 @@ impl RunDescription {
         run.ended = own.ended;
 
         let overruled = sweep.overruled_attempts(trial.number);
-        let numbers: Vec<String> = overruled
-            .iter()
-            .map(|id| id.attempt.0.to_string())
-            .collect();
-        run.overruled = numbers.join(" ");
+        run.overruled = overruled.iter().map(|id| id.attempt.0).join(" ");
 
         for parameter in logged.params.iter().chain(&own.parameters) {
             run.add_parameter(&parameter.key, &parameter.value);

@@ -34,13 +34,6 @@ pub(super) fn hashes(pairs: &[Pair]) -> impl Iterator<Item = (u64, u64)> {
         .map(|pair| (hash(&pair.key), hash(&pair.value)))
 }
 
-pub(super) fn pair(key: &str, value: &str) -> Pair {
-    Pair {
-        key: key.to_owned(),
-        value: value.to_owned(),
-    }
-}
-
 /// What the server is known to have of a run. Names and texts are hashed, because a sweep may have
 /// very many runs.
 pub(super) struct KnownRun {
@@ -102,7 +95,7 @@ impl KnownRun {
         let mut tags = wanted.tags.clone();
         for (key, value) in &wanted.parameters {
             let Some(first_value) = self.parameters.get(&hash(key)) else {
-                parameters.push(pair(key, value));
+                parameters.push(Pair::new(key, value));
                 continue;
             };
             // The tag must also follow if a setting is changed back.
@@ -115,7 +108,7 @@ impl KnownRun {
         let tags = tags
             .iter()
             .filter(|(key, value)| !self.has_tag(key, value))
-            .map(|(key, value)| (false, pair(key, value)));
+            .map(|(key, value)| (false, Pair::new(key, value)));
         let entries = parameters
             .into_iter()
             .map(|parameter| (true, parameter))

@@ -7,11 +7,12 @@ use bonfire_domain::TrialId;
 use bonfire_mlflow::{Failure, FailureKind, names};
 use bonfire_records::{Metric, Pair};
 use bonfire_store::TrialReports;
+use itertools::Itertools;
 use tokio::task::spawn_blocking;
 
 use super::bodies::Batch;
 use super::description::RunDescription;
-use super::known_run::{KnownRun, PassedSegments, REFUSED_TAG, RESTORE_TAG, hashes, pair};
+use super::known_run::{KnownRun, PassedSegments, REFUSED_TAG, RESTORE_TAG, hashes};
 use super::server::Server;
 use super::values::{CURSOR_TAG, Cursor, Selection, UnsentValue, unsent_of_list};
 use crate::observe::metrics::Metrics;
@@ -53,9 +54,9 @@ impl RunSender<'_> {
     pub(super) async fn start_over(&mut self, restore: &str) -> Result<(), Failure> {
         let batch = Batch {
             tags: vec![
-                pair(CURSOR_TAG, ""),
-                pair(REFUSED_TAG, ""),
-                pair(RESTORE_TAG, restore),
+                Pair::new(CURSOR_TAG, ""),
+                Pair::new(REFUSED_TAG, ""),
+                Pair::new(RESTORE_TAG, restore),
             ],
             ..Batch::default()
         };
@@ -178,7 +179,7 @@ impl RunSender<'_> {
                 metrics: metrics
                     .filter(|metric| !self.known.refused_names.contains(&metric.key))
                     .collect(),
-                tags: vec![pair(CURSOR_TAG, &cursor.text())],
+                tags: vec![Pair::new(CURSOR_TAG, &cursor.text())],
                 ..Batch::default()
             };
 
@@ -205,7 +206,7 @@ impl RunSender<'_> {
 
     async fn note_refusal(&mut self, name: String, failure: &Failure) -> Result<(), Failure> {
         // This request fails if the server refuses the whole run, which is no fault of any name.
-        self.log_tag(pair(CURSOR_TAG, &self.known.sent.text()))
+        self.log_tag(Pair::new(CURSOR_TAG, &self.known.sent.text()))
             .await?;
 
         tracing::warn!(
@@ -216,13 +217,8 @@ impl RunSender<'_> {
         );
         self.known.refused_names.insert(name);
 
-        let refused: Vec<&str> = self
-            .known
-            .refused_names
-            .iter()
-            .map(String::as_str)
-            .collect();
-        self.log_tag(pair(REFUSED_TAG, &names::text(&refused.join(","))))
+        let refused = self.known.refused_names.iter().join(",");
+        self.log_tag(Pair::new(REFUSED_TAG, &names::text(&refused)))
             .await
     }
 

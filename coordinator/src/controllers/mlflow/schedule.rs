@@ -10,6 +10,7 @@ use bonfire_domain::SweepId;
 use bonfire_domain::cluster::{Revision, Sweep};
 use bonfire_mlflow::Failure;
 use bonfire_proto::backoff::BackoffSchedule;
+use itertools::Itertools;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -205,17 +206,13 @@ impl Schedule {
         }
 
         let now = Instant::now();
-        let mut due: Vec<(&SweepId, &mut OpenSweep)> = self
+        let due = self
             .open
             .iter_mut()
             .filter(|(_, open)| open.is_due && open.not_before <= now && open.progress.is_some())
-            .collect();
-        due.sort_by_key(|(_, open)| open.not_before);
+            .sorted_by_key(|(_, open)| open.not_before);
 
-        for (&id, open) in due
-            .into_iter()
-            .take(TURNS_MAX.saturating_sub(self.turns.len()))
-        {
+        for (&id, open) in due.take(TURNS_MAX.saturating_sub(self.turns.len())) {
             let mut progress = open.progress.take().unwrap_or_default();
             open.is_due = false;
             let mlflow = self.mlflow.clone();

@@ -297,10 +297,7 @@ impl Turn<'_> {
     /// stay `RUNNING` for ever.
     async fn close_deleted_sweep(&mut self) -> Result<TurnEnd, Failure> {
         let batch = Batch {
-            tags: vec![Pair {
-                key: STATE_TAG.to_owned(),
-                value: "deleted".to_owned(),
-            }],
+            tags: vec![Pair::new(STATE_TAG, "deleted")],
             ..Batch::default()
         };
 

@@ -10,6 +10,7 @@ use bonfire_domain::{Attempt, TrialId};
 use bonfire_mlflow::names::MetricNames;
 use bonfire_records::Metric;
 use bonfire_store::TrialReports;
+use itertools::Itertools;
 
 use super::description::milliseconds;
 use crate::tracking::tracker::Series;
@@ -48,13 +49,11 @@ impl Cursor {
 
     /// Entries such as `17.2=4000`: trial, attempt and count.
     pub(super) fn text(&self) -> String {
-        let entries: Vec<String> = self
-            .0
+        self.0
             .iter()
             .skip(self.0.len().saturating_sub(CURSOR_ATTEMPTS_MAX))
             .map(|(source, count)| format!("{}.{}={count}", source.trial, source.attempt.0))
-            .collect();
-        entries.join(" ")
+            .join(" ")
     }
 
     fn count(&self, source: Source) -> u64 {

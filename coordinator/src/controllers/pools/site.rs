@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use bonfire_domain::leader::pool::{ClusterError, JobState, Reply};
 use bonfire_domain::model::allocation::JOB_LABEL;
 use bonfire_proto::Token;
+use itertools::Itertools;
 use tokio::sync::Semaphore;
 
 use super::PoolsParts;
@@ -179,12 +180,7 @@ fn coordinators(
     };
 
     match configured {
-        Some(list) => list
-            .split(',')
-            .map(str::trim)
-            .map(with_port)
-            .collect::<Vec<_>>()
-            .join(","),
+        Some(list) => list.split(',').map(str::trim).map(with_port).join(","),
         None if !group.is_empty() => group.join(","),
         None if listen.ip().is_unspecified() => with_port(host),
         None => listen.to_string(),

@@ -166,11 +166,10 @@ pub async fn definitions(api: &Api, names: &[String]) -> Result<Vec<View>, Error
 
 fn named(all: &BTreeMap<String, StoredView>, name: &str) -> Result<StoredView, Error> {
     all.get(name).cloned().ok_or_else(|| {
-        let names: Vec<&str> = all.keys().map(String::as_str).collect();
-        let hint = if names.is_empty() {
+        let hint = if all.is_empty() {
             "there are none yet; create one with bonfire apply FILE".to_owned()
         } else {
-            format!("there are {}", text::cut(&names.join(", "), 200))
+            format!("there are {}", text::list(all.keys()))
         };
         Error::not_found(format!("{name} is not a feature view")).hint(hint)
     })

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use bonfire_data::{Table, TableWriter};
 use bonfire_domain::Digest;
-use bonfire_domain::dataset::DatasetManifest;
+use bonfire_domain::dataset::{DatasetManifest, total_bytes};
 use bonfire_domain::spec::ColumnKind;
 
 use crate::{Client, Error, is_unreachable, text};
@@ -52,7 +52,7 @@ pub async fn each_file(
     what: &str,
     transfer: impl AsyncFn(Digest) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let total = total_bytes(dataset);
+    let total = total_bytes(&dataset.files);
     let mut progress = client.reporter.transfer(what, "bytes");
     let mut done = 0;
     for file in &dataset.files {
@@ -61,10 +61,6 @@ pub async fn each_file(
         progress.update(done, Some(total));
     }
     Ok(())
-}
-
-pub fn total_bytes(dataset: &DatasetManifest) -> u64 {
-    dataset.files.iter().map(|file| file.blob.bytes).sum()
 }
 
 /// Downloads a file and checks it.

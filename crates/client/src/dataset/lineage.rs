@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bonfire_domain::WallMs;
-use bonfire_domain::dataset::DatasetManifest;
+use bonfire_domain::dataset::{DatasetManifest, total_bytes};
 use bonfire_domain::view::time_text;
 use bonfire_web::reason;
+pub use bonfire_web::variable;
 use http::header;
 use serde_json::{Value, json};
 
-use crate::dataset::files::total_bytes;
 use crate::documents::{self, now};
 use crate::{Error, Reporter, api};
 
@@ -26,11 +26,6 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Identifies a dataset in the catalog: its namespace (empty for datasets of this fleet) and its
 /// name.
 pub type CatalogName = (String, String);
-
-/// The value of an environment variable, unless it is empty.
-pub fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|text| !text.is_empty())
-}
 
 /// Whether events are sent to a catalog.
 pub fn has_catalog() -> bool {
@@ -163,7 +158,7 @@ fn facets(dataset: &DatasetManifest) -> (Value, Value) {
         "schema": facet("1-1-1", "SchemaDatasetFacet", json!({ "fields": fields })),
         "version": facet("1-0-1", "DatasetVersionDatasetFacet", version),
     });
-    let size = json!({ "rowCount": dataset.rows, "size": total_bytes(dataset) });
+    let size = json!({ "rowCount": dataset.rows, "size": total_bytes(&dataset.files) });
     let output_facets = json!({
         "outputStatistics": facet("1-0-2", "OutputStatisticsOutputDatasetFacet", size),
     });
@@ -182,14 +177,10 @@ async fn post(url: &str, key: Option<String>, event: &Value) -> Result<(), Error
         .send()
         .await
         .map_err(|e| Error::unreachable(format!("{url}: {}", reason(&e))))?;
-    if response.status().is_success() {
-        Ok(())
-    } else {
-        Err(Error::failed(format!(
-            "{url} answered {}",
-            response.status()
-        )))
-    }
+    response
+        .status()
+        .is_success()
+        .ok_or_else(|| Error::failed(format!("{url} answered {}", response.status())))
 }
 
 #[cfg(test)]

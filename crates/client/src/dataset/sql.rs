@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bonfire_data::{BlobPath, Cell, Table, TableWriter};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::spec::ColumnKind;
+use itertools::Itertools;
 use parking_lot::Mutex;
 use rusqlite::functions::{Aggregate, Context, FunctionFlags, WindowAggregate};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
@@ -148,16 +149,11 @@ impl Sql {
             wanted.extend(stored.map(|column| column.name.clone()));
         }
 
-        let names: Vec<String> = dataset
-            .columns
-            .iter()
-            .map(|column| &column.name)
-            .filter(|n| wanted.contains(n))
-            .map(|n| quoted(n))
-            .collect();
-        let placeholders = vec!["?"; names.len()].join(", ");
+        let names = dataset.columns.iter().map(|column| &column.name);
+        let names = names.filter(|name| wanted.contains(name));
+        let placeholders = names.clone().map(|_| "?").join(", ");
+        let names = names.map(|name| quoted(name)).join(", ");
         let table = quoted(name);
-        let names = names.join(", ");
         let sql = format!("INSERT INTO {table} ({names}) VALUES ({placeholders})");
         let mut insert = self.connection.prepare(&sql).map_err(failed)?;
 

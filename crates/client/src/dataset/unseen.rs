@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use bonfire_data::RowIndices;
+use itertools::Itertools;
 
 use crate::text;
 
@@ -77,10 +78,7 @@ fn remove_pairs(
     seen: &mut Vec<LabelledRow>,
     key: fn(&LabelledRow) -> Option<u64>,
 ) {
-    let mut counts = HashMap::<u64, usize>::new();
-    for key in seen.iter().filter_map(key) {
-        *counts.entry(key).or_default() += 1;
-    }
+    let mut counts = seen.iter().filter_map(key).counts();
     let mut take = |row: &LabelledRow| match key(row).and_then(|key| counts.get_mut(&key)) {
         Some(count @ 1..) => {
             *count -= 1;
@@ -117,10 +115,8 @@ pub fn hold_out(labelled: usize, new: &[LabelledRow]) -> Result<RowIndices, Stri
             "of {all}, {new} are new to the served version; a comparison needs {all_min}, with {new_min} new ones"
         ));
     }
-    let mut groups = HashMap::<u64, Vec<u64>>::new();
-    for (group, index) in new.iter().filter_map(|row| Some((row.group?, row.index))) {
-        groups.entry(group).or_default().push(index);
-    }
+    let grouped = new.iter().filter_map(|row| Some((row.group?, row.index)));
+    let mut groups = grouped.into_group_map();
     let mut held_out = Vec::new();
     for row in new.iter().rev() {
         match row.group {

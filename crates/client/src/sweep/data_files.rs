@@ -32,11 +32,7 @@ pub(super) fn check(file: &SpecFile) -> Result<(), Error> {
         Some(Problem::at_path(source.key(), message))
     };
     let problems: Vec<Problem> = file.spec.file_sources().filter_map(problem).collect();
-    if problems.is_empty() {
-        Ok(())
-    } else {
-        Err(file.problems(problems))
-    }
+    problems.is_empty().ok_or_else(|| file.problems(problems))
 }
 
 /// Finds a source that names a dataset. Returns `NAME@` with the complete digest.

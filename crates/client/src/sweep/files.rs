@@ -15,6 +15,7 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::Program;
 use bonfire_store::credentials::{Filter, is_credentials, is_data_directory};
 use bonfire_store::program_archive::{BYTES_MAX, ENVIRONMENT_MARKS, EXCLUDED, FILES_MAX};
+use itertools::Itertools;
 use parking_lot::Mutex;
 
 pub use self::ignore_rules::entries_of;
@@ -125,12 +126,37 @@ impl Files {
         filter: &Filter,
         without_hidden: bool,
     ) -> Result<Files, (Option<usize>, String)> {
-        Files::without_files(folder, program).fill(
-            &canonical(folder),
-            program,
-            filter,
-            without_hidden,
-        )
+        let mut files = Files::without_files(folder, program);
+        let folder = &canonical(folder);
+        for (i, entry) in program.files.iter().enumerate() {
+            files
+                .add(
+                    &folder.join(entry),
+                    i,
+                    without_hidden,
+                    program.build.is_some(),
+                )
+                .map_err(|text| (Some(i), text))?;
+        }
+
+        if let Some(image) = program.local_image() {
+            files.all.remove(&target_of(&files.root, folder, image));
+        }
+
+        files.all.retain(|path, _| files.left_over.keeps(path));
+        // The product need not exist before the build.
+        if let Some((build, sent)) = program.build.as_ref().zip(files.product.clone()) {
+            let source = folder.join(&build.product);
+            if let Some(found) = fs::metadata(&source).ok().filter(fs::Metadata::is_file) {
+                files.all.insert(sent, (source, found.len()));
+            }
+        }
+
+        files
+            .remove_credentials(filter)
+            .and_then(|()| files.check_size())
+            .map_err(|text| (None, text))?;
+        Ok(files)
     }
 
     /// Like [`Files::find`]. The steps of a pipeline mostly have the same files, so each search
@@ -175,50 +201,9 @@ impl Files {
             left_over: LeftoverFilter::new(program, listed.clone()),
             listed,
             root,
-            all: BTreeMap::new(),
             product: product_of(&folder, program),
-            private: BTreeSet::new(),
-            contents: Arc::default(),
+            ..Files::default()
         }
-    }
-
-    fn fill(
-        self,
-        folder: &Path,
-        program: &Program,
-        filter: &Filter,
-        without_hidden: bool,
-    ) -> Result<Files, (Option<usize>, String)> {
-        let mut files = self;
-        for (i, entry) in program.files.iter().enumerate() {
-            files
-                .add(
-                    &folder.join(entry),
-                    i,
-                    without_hidden,
-                    program.build.is_some(),
-                )
-                .map_err(|text| (Some(i), text))?;
-        }
-
-        if let Some(image) = program.local_image() {
-            files.all.remove(&target_of(&files.root, folder, image));
-        }
-
-        files.all.retain(|path, _| files.left_over.keeps(path));
-        // The product need not exist before the build.
-        if let Some((build, sent)) = program.build.as_ref().zip(files.product.clone()) {
-            let source = folder.join(&build.product);
-            if let Some(found) = fs::metadata(&source).ok().filter(fs::Metadata::is_file) {
-                files.all.insert(sent, (source, found.len()));
-            }
-        }
-
-        files
-            .remove_credentials(filter)
-            .and_then(|()| files.check_size())
-            .map_err(|text| (None, text))?;
-        Ok(files)
     }
 
     /// Adds the entry with this number. `top`: its path on disk. `without_caches`: leaves out
@@ -317,14 +302,13 @@ impl Files {
                 self.all.len()
             )
         };
-        let largest: Vec<String> = self
+        let largest = self
             .largest()
             .into_iter()
             .map(|(path, bytes)| format!("{} ({})", path.display(), text::bytes(bytes)))
-            .collect();
+            .join(", ");
         Err(format!(
-            "there are {excess}; the largest: {}. List what the command does not need in {IGNORE_FILE}, or add data as a dataset",
-            largest.join(", ")
+            "there are {excess}; the largest: {largest}. List what the command does not need in {IGNORE_FILE}, or add data as a dataset"
         ))
     }
 
@@ -337,18 +321,15 @@ impl Files {
             }
         }
         let subfolders = |folder: &Path| {
-            let mut children: Vec<(PathBuf, u64)> = sizes
+            sizes
                 .iter()
                 .filter(|(path, _)| path.parent() == Some(folder))
                 .map(|(path, bytes)| (path.to_path_buf(), *bytes))
-                .collect();
-            children.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
-            children
+                .sorted_by_key(|(_, bytes)| std::cmp::Reverse(*bytes))
         };
-        let mut largest = subfolders(Path::new(""));
-        largest.truncate(FOLDERS_MAX);
+        let mut largest: Vec<_> = subfolders(Path::new("")).take(FOLDERS_MAX).collect();
         for (path, bytes) in &mut largest {
-            while let Some((inner, inner_bytes)) = subfolders(path).into_iter().next()
+            while let Some((inner, inner_bytes)) = subfolders(path).next()
                 && inner_bytes * 10 > *bytes * 9
             {
                 *path = inner;

@@ -4,11 +4,12 @@
 use bonfire_data::RowSample;
 use bonfire_domain::admission;
 use bonfire_domain::classes::Positive;
-use bonfire_domain::dataset::{Column, DatasetManifest, OutputShape};
+use bonfire_domain::dataset::{Column, DatasetManifest, OutputShape, total_bytes};
 use bonfire_domain::draft::quoted;
 use bonfire_domain::scoring::Metric;
 use bonfire_domain::spec::{DataSpec, Separate, Spec, Task};
 use bonfire_domain::validate::{feature_columns, several_labels};
+use itertools::Itertools;
 
 use crate::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
 use crate::dataset::files;
@@ -67,7 +68,7 @@ pub async fn of_dataset(
 
 /// Some files from all over a version, with about `bytes` together.
 fn part_of(dataset: &DatasetManifest, bytes: u64) -> DatasetManifest {
-    let step = files::total_bytes(dataset).div_ceil(bytes).max(1) as usize;
+    let step = total_bytes(&dataset.files).div_ceil(bytes).max(1) as usize;
     DatasetManifest {
         files: dataset.files.iter().copied().step_by(step).collect(),
         ..dataset.clone()
@@ -278,16 +279,10 @@ fn leak_note(data: &DataSpec, label: &str, leaks: &[&str]) -> Option<String> {
     };
 
     let added = leaks.iter().map(|name| bonfire_domain::glob::escape(name));
-    let drop: Vec<String> = data
-        .drop
-        .iter()
-        .cloned()
-        .chain(added)
-        .map(|name| quoted(&name))
-        .collect();
+    let dropped = data.drop.iter().cloned().chain(added);
+    let drop = dropped.map(|name| quoted(&name)).join(", ");
     Some(format!(
-        "{what} {label:?} nearly perfectly. If {it} only known afterwards, the results will be too good: set data.drop: [{}]",
-        drop.join(", ")
+        "{what} {label:?} nearly perfectly. If {it} only known afterwards, the results will be too good: set data.drop: [{drop}]"
     ))
 }
 

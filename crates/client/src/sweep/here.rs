@@ -75,12 +75,7 @@ pub(super) fn take_files_and_limit(here: &mut Here, command: &[String]) {
 
 /// `has_own_workers`: whether this command starts the workers, which then have its environment.
 pub fn advice(file: &SpecFile, has_own_workers: bool) -> Vec<String> {
-    let Some(program) = file
-        .spec
-        .program
-        .as_ref()
-        .filter(|one| one.here.is_none() && one.image.is_none())
-    else {
+    let Some(program) = file.copied_program().filter(|one| one.image.is_none()) else {
         return Vec::new();
     };
 

@@ -286,15 +286,10 @@ fn follow_moves(file: &SpecFile, runs: &mut StepRuns) {
     let Some(runs) = runs.get_mut(&file.spec.name) else {
         return;
     };
-    let here = file
-        .spec
-        .program
-        .as_ref()
-        .and_then(|program| program.here.as_ref());
     let has_own_runs = runs.iter().any(|run| run.is_of_file);
 
     runs.retain_mut(|run| {
-        if let Some(here) = here
+        if let Some(here) = file.spec.here()
             && run.state == SweepStatus::Completed
             && let Some((record, old)) = run.files.as_ref().zip(run.folder.as_ref())
             && let Some(record) = step_files::follow_move(record, old, &here.folder)

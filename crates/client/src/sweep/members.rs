@@ -61,12 +61,7 @@ pub async fn of_step(fleet: &Fleet, selector: &str) -> Result<Vec<SweepRow>, Err
 pub async fn of_file(fleet: &Fleet, path: &Path) -> Result<Vec<SweepRow>, Error> {
     // Version 0.5.0 has identified a file by its path as it was written.
     let as_written = std::path::absolute(path).unwrap_or_default();
-    let folder = as_written
-        .parent()
-        .and_then(|folder| folder.canonicalize().ok());
-    let resolved = folder
-        .unwrap_or_default()
-        .join(path.file_name().unwrap_or_default());
+    let resolved = super::pipeline::place_of(path);
     let digests =
         [as_written, resolved].map(|path| Digest::of(path.as_os_str().as_encoded_bytes()));
 

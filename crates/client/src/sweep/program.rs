@@ -9,6 +9,7 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::secrets::{token, written_secrets};
 use bonfire_domain::spec::{Problem, Program, SEED, parameter_names};
 use bonfire_store::credentials::{Filter, left_out_note};
+use itertools::Itertools;
 
 use crate::dataset::import::interrupted;
 use crate::sweep::files::{Files, IGNORE_FILE, is_environment, product_of, root_of};
@@ -69,10 +70,10 @@ fn check_secrets(file: &SpecFile) -> Result<(), Error> {
     if problems.is_empty() {
         return Ok(());
     }
-    let texts: Vec<String> = problems.iter().map(Problem::to_string).collect();
+    let text = problems.iter().join("\n");
     Err(Error {
         problems,
-        ..Error::invalid(texts.join("\n"))
+        ..Error::invalid(text)
     })
 }
 
@@ -107,12 +108,7 @@ pub fn check(file: &SpecFile) -> Result<(), Error> {
     check_secrets(file)?;
     check_seed(file)?;
     let files = file.program_files()?;
-    let Some(program) = file
-        .spec
-        .program
-        .as_ref()
-        .filter(|program| program.here.is_none())
-    else {
+    let Some(program) = file.copied_program() else {
         return Ok(());
     };
 
@@ -130,10 +126,7 @@ pub fn check(file: &SpecFile) -> Result<(), Error> {
         return Ok(());
     };
 
-    let folder = Path::new(".")
-        .join(file.folder())
-        .canonicalize()
-        .unwrap_or_default();
+    let folder = canonical_folder(file);
     let mut above = folder.ancestors().take(LEVELS_MAX + 1).enumerate();
     let Some((levels, found)) = above.find(|(_, above)| above.join(&script).is_file()) else {
         return Ok(()); // it may be in the PATH, or be written by the command
@@ -211,24 +204,18 @@ fn why_and_how(file: &SpecFile, files: &Files, path: &Path) -> String {
     } else {
         ".gitignore excludes it"
     };
-    let folder = Path::new(".")
-        .join(file.folder())
-        .canonicalize()
-        .unwrap_or_default();
+    let folder = canonical_folder(file);
     let below_root = folder.strip_prefix(files.root()).unwrap_or(Path::new(""));
     let up = "../".repeat(below_root.components().count());
-    let entries: Vec<String> = file
-        .spec
-        .program
-        .iter()
-        .flat_map(|program| &program.files)
-        .cloned()
-        .chain([format!("{up}{}", path.display())])
-        .collect();
-    format!(
-        "because {why}: to include it, write files: [{}]",
-        entries.join(", ")
-    )
+    let added = format!("{up}{}", path.display());
+    let listed = file.spec.program.iter().flat_map(|program| &program.files);
+    let entries = listed.chain([&added]).join(", ");
+    format!("because {why}: to include it, write files: [{entries}]")
+}
+
+fn canonical_folder(file: &SpecFile) -> PathBuf {
+    let folder = Path::new(".").join(file.folder());
+    folder.canonicalize().unwrap_or_default()
 }
 
 /// What the program may miss on a worker.

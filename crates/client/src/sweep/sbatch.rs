@@ -35,19 +35,13 @@ fn advice(script: &str) -> Vec<String> {
     {
         match (flag(option, value), option) {
             (Some(flag), _) => flags.push(flag),
-            (_, "--array" | "-a") => {
-                others.push("an array is a spec with a grid in search".to_owned())
-            }
-            (_, "--dependency" | "-d") => {
-                others.push("--after SWEEP waits for another job".to_owned())
-            }
+            (_, "--array" | "-a") => others.push("an array is a spec with a grid in search"),
+            (_, "--dependency" | "-d") => others.push("--after SWEEP waits for another job"),
             (_, "--partition" | "-p" | "--constraint" | "-C") => {
-                others.push("resources.labels chooses machines".to_owned())
+                others.push("resources.labels chooses machines")
             }
-            (_, "--output" | "-o") => {
-                others.push("bonfire trial logs prints the output".to_owned())
-            }
-            (_, "--mail-user") => others.push("notify.url sends a message".to_owned()),
+            (_, "--output" | "-o") => others.push("bonfire trial logs prints the output"),
+            (_, "--mail-user") => others.push("notify.url sends a message"),
             _ => unknown.push(option),
         }
     }
@@ -56,6 +50,7 @@ fn advice(script: &str) -> Vec<String> {
         (!flags.is_empty()).then(|| format!("bonfire's options for them are {}", flags.join(" ")));
     let unknown =
         (!unknown.is_empty()).then(|| format!("there is no option for {}", unknown.join(", ")));
+    let others = others.into_iter().map(str::to_owned);
     flags.into_iter().chain(others).chain(unknown).collect()
 }
 

@@ -7,7 +7,7 @@ use bonfire_data::{COMPRESSED, DataError, EXTENSIONS, ImportOptions, Peek};
 use bonfire_domain::dataset::Column;
 use bonfire_domain::model::arguments::argument_warnings;
 use bonfire_domain::spec::{
-    ColumnKind, DataSpec, Problem, Spec, SpecText, Written, render_problems, warnings,
+    ColumnKind, DataSpec, Problem, Program, Spec, SpecText, Written, render_problems, warnings,
 };
 use bonfire_domain::validate::{Rows, complete, validate, validate_separate_rows};
 
@@ -185,12 +185,7 @@ impl SpecFile {
     /// # Errors
     /// Files cannot be read or are too large.
     pub fn program_files(&self) -> Result<Files, Error> {
-        let Some(program) = self
-            .spec
-            .program
-            .as_ref()
-            .filter(|program| program.here.is_none())
-        else {
+        let Some(program) = self.copied_program() else {
             return Ok(Files::default());
         };
         let webhook = &self.spec.tracking.notify.url;
@@ -218,6 +213,14 @@ impl SpecFile {
     /// The folder to which paths in the spec are relative.
     pub fn folder(&self) -> &Path {
         self.written.folder()
+    }
+
+    /// The program, unless it runs in place.
+    pub(super) fn copied_program(&self) -> Option<&Program> {
+        self.spec
+            .program
+            .as_deref()
+            .filter(|one| one.here.is_none())
     }
 
     /// Its own file, and those that it extends.
@@ -276,11 +279,7 @@ impl SpecFile {
 
     /// Whether `--set` gives a setting, or a group that contains the setting.
     pub fn is_overridden(&self, path: &str) -> bool {
-        let contains = |key: &str| {
-            let rest = path.strip_prefix(key);
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
-        };
-        self.overrides.iter().any(|(key, _)| contains(key))
+        self.overrides.iter().any(|(key, _)| is_within(path, key))
     }
 
     /// Which settings are written in the spec, and which are defaults.
@@ -396,16 +395,12 @@ impl SpecFile {
         let is_missing = |(path, name): (&str, &Option<String>)| {
             let name = name.as_ref()?;
             let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
-            let names_shown = text::cut(&names.join(", "), 200);
+            let names_shown = text::list(&names);
             let message = format!("there is no column {name:?}; there are {names_shown}");
             (!names.contains(&name.as_str())).then(|| Problem::at_path(path, message))
         };
         let problems: Vec<Problem> = needed.into_iter().filter_map(is_missing).collect();
-        if problems.is_empty() {
-            Ok(())
-        } else {
-            Err(self.problems(problems))
-        }
+        problems.is_empty().ok_or_else(|| self.problems(problems))
     }
 
     /// Checks the spec against all columns, including those of feature views.
@@ -478,10 +473,7 @@ fn data_problems(
     overrides: &[(String, String)],
 ) -> Error {
     let override_of = |problem: &Problem| {
-        let is_for = |(path, _): &&(String, String)| {
-            let rest = problem.path.strip_prefix(path.as_str());
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
-        };
+        let is_for = |(key, _): &&(String, String)| is_within(&problem.path, key);
         overrides.iter().rfind(is_for)
     };
     let (mut overridden, mut in_file): (Vec<_>, Vec<_>) = problems
@@ -495,6 +487,12 @@ fn data_problems(
     written.place(&mut in_file);
     in_file.append(&mut overridden);
     failure_of(in_file, written)
+}
+
+/// Whether a path in a spec is `key`, or a field or an item below it.
+fn is_within(path: &str, key: &str) -> bool {
+    let rest = path.strip_prefix(key);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
 fn failure_of(problems: Vec<Problem>, written: &Written) -> Error {

@@ -186,17 +186,9 @@ impl Judge<'_> {
             }
 
             match (self.disk.usages.get(&file), now) {
-                (Some(Usage::Used), None) => {
-                    _ = self
-                        .verdict
-                        .change
-                        .get_or_insert(format!("{name} was deleted"))
-                }
-                (Some(Usage::Used), _) => {
-                    _ = self
-                        .verdict
-                        .change
-                        .get_or_insert(format!("{name} has changed"))
+                (Some(Usage::Used), now) => {
+                    let what = now.map_or("was deleted", |_| "has changed");
+                    self.verdict.change.get_or_insert(format!("{name} {what}"));
                 }
                 (Some(Usage::Possible), Some(_)) => self
                     .verdict

@@ -7,6 +7,7 @@ use bonfire_domain::glob::Patterns;
 use bonfire_domain::meaning::Accepted;
 use bonfire_domain::spec::{DataSpec, SplitBy};
 use bonfire_domain::validate::feature_columns;
+use itertools::Itertools;
 
 /// Fewer days never have all twelve months, unless they begin in the middle of one.
 const ELEVEN_MONTHS_DAYS: f64 = 334.0;
@@ -84,14 +85,8 @@ impl Times<'_> {
         }
 
         if !others.is_empty() {
-            let names: Vec<_> = others
-                .iter()
-                .map(|other| format!("{:?}", other.name))
-                .collect();
-            remarks += &format!(
-                " If {} tells when a row was made, use that instead.",
-                names.join(" or ")
-            );
+            let names = others.iter().map(|c| format!("{:?}", c.name)).join(" or ");
+            remarks += &format!(" If {names} tells when a row was made, use that instead.");
         }
 
         let shares = match (split.test > 0.0, split.folds) {
@@ -150,13 +145,7 @@ impl Times<'_> {
         if written.features.contains(name) || Patterns::new(&written.drop).matches(name) {
             return None;
         }
-        let list = |names: &[String]| {
-            names
-                .iter()
-                .map(|n| quoted(n))
-                .collect::<Vec<_>>()
-                .join(", ")
-        };
+        let list = |names: &[String]| names.iter().map(|name| quoted(name)).join(", ");
         let others = if written.features.is_empty() {
             quoted("*")
         } else {

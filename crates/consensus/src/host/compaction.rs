@@ -59,14 +59,7 @@ impl<S: StateMachine> Host<S> {
                 term,
                 voters,
             } if index == encoded_index => {
-                let mut snapshot = Snapshot {
-                    data: bytes.into(),
-                    ..Snapshot::default()
-                };
-                let metadata = snapshot.mut_metadata();
-                metadata.index = index;
-                metadata.term = term;
-                metadata.set_conf_state(voters);
+                let snapshot = crate::encode::new_snapshot(index, term, voters, bytes);
                 self.compaction = Compaction::Storing(snapshot.clone());
                 outputs.push(Output::StoreSnapshot(SnapshotFile(snapshot)));
             }

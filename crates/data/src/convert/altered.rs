@@ -2,6 +2,8 @@
 
 use bonfire_spec::excerpt;
 use bonfire_spec::spec::ColumnKind;
+use bonfire_spec::text::list_first;
+use itertools::Itertools;
 
 use crate::arrow::array::Array;
 use crate::arrow::datatypes::DataType;
@@ -26,8 +28,8 @@ impl SourceTypes {
                 values.iter().all(|v| v.is_string() || v.is_null()),
             ),
             RawColumn::Array(array) => match array.data_type() {
-                DataType::Dictionary(_, values) => (false, is_text(values)),
-                other => (*other == DataType::Float64, is_text(other)),
+                DataType::Dictionary(_, values) => (false, values.is_string()),
+                other => (*other == DataType::Float64, other.is_string()),
             },
         };
         self.has_other_than_floats |= !are_floats;
@@ -44,13 +46,6 @@ impl SourceTypes {
     }
 }
 
-fn is_text(kind: &DataType) -> bool {
-    matches!(
-        kind,
-        DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View
-    )
-}
-
 /// The note for a program that gets these columns converted. `None` if there are none.
 pub fn conversion_note(columns: &[(&str, ColumnKind)]) -> Option<String> {
     let conversions: [(&[ColumnKind], &str); 3] = [
@@ -61,21 +56,14 @@ pub fn conversion_note(columns: &[(&str, ColumnKind)]) -> Option<String> {
     let describe = |(kinds, result): (&[ColumnKind], &str)| {
         let own = columns.iter().filter(|(_, kind)| kinds.contains(kind));
         let named: Vec<String> = own
-            .clone()
-            .take(NAMED_MAX)
             .map(|(name, _)| format!("{:?}", excerpt(name)))
             .collect();
-        let more = match own.count() - named.len() {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
-        (!named.is_empty()).then(|| format!("{}{more} as {result}", named.join(", ")))
+        (!named.is_empty()).then(|| format!("{} as {result}", list_first(named.iter(), NAMED_MAX)))
     };
-    let parts: Vec<String> = conversions.into_iter().filter_map(describe).collect();
+    let parts = conversions.into_iter().filter_map(describe).join("; ");
     (!parts.is_empty()).then(|| {
         format!(
-            "the program gets converted columns: {}. For unchanged files, use data.files instead of data.dataset",
-            parts.join("; ")
+            "the program gets converted columns: {parts}. For unchanged files, use data.files instead of data.dataset"
         )
     })
 }

@@ -217,10 +217,7 @@ impl ImageValues {
                     has_byte_pixels,
                 })
             }
-            DataType::Binary
-            | DataType::LargeBinary
-            | DataType::BinaryView
-            | DataType::FixedSizeBinary(_) => {
+            kind if kind.is_binary() => {
                 let binary = cast_checked(array, &DataType::LargeBinary)?;
                 let binary = binary.as_binary::<i64>();
                 let values = ScalarBuffer::from(binary.values().clone());

@@ -19,6 +19,7 @@ use crate::options::ImportOptions;
 use crate::source::{Format, RawChunk, RawColumn, RawRows, SourceReader, check_column_count};
 
 /// Collects the columns of a source, each with a profile of its values.
+#[derive(Default)]
 pub(crate) struct SchemaInference {
     names: Vec<String>,
     columns: Vec<ColumnProfile>,
@@ -28,12 +29,7 @@ pub(crate) struct SchemaInference {
 
 impl SchemaInference {
     pub fn new(source: &SourceReader) -> SchemaInference {
-        let mut inference = SchemaInference {
-            names: Vec::new(),
-            columns: Vec::new(),
-            types: Vec::new(),
-            indices: HashMap::new(),
-        };
+        let mut inference = SchemaInference::default();
         for heading in source.headings().into_iter().flatten() {
             inference.add_column(&heading.name);
         }

@@ -102,18 +102,8 @@ impl ColumnPlanner<'_> {
             };
         }
 
-        let mut plan = ColumnPlan {
-            name,
-            kind,
-            width: 1,
-            forced: forced.is_some(),
-            is_for_model: false,
-            takes_truth_values: false,
-            has_byte_pixels: false,
-            dates: false,
-            number_format,
-            nulls: self.nulls.clone(),
-        };
+        let mut plan = ColumnPlan::new(name, kind, number_format, self.nulls.clone());
+        plan.forced = forced.is_some();
         plan.dates = match number_format {
             NumberFormat::Date(format) => !format.is_time(),
             NumberFormat::Number(_) => kind == ColumnKind::Numeric && profile.has_stored_dates,
@@ -136,17 +126,10 @@ impl ColumnPlanner<'_> {
     }
 
     fn plan_encoded(&self, name: String) -> ColumnPlan {
+        let format = NumberFormat::Number(self.decimal);
         ColumnPlan {
-            name,
-            kind: ColumnKind::Image,
             width: ENCODED,
-            forced: false,
-            is_for_model: false,
-            takes_truth_values: false,
-            has_byte_pixels: false,
-            dates: false,
-            number_format: NumberFormat::Number(self.decimal),
-            nulls: self.nulls.clone(),
+            ..ColumnPlan::new(name, ColumnKind::Image, format, self.nulls.clone())
         }
     }
 
@@ -181,21 +164,15 @@ impl ColumnPlanner<'_> {
         }
 
         let null_values = self.options.reading.null_values.clone();
+        let nulls = Arc::new(NullValues::new(Some(null_values.unwrap_or_default())));
+        let kind = match forced {
+            Some(kind) => kind,
+            None if profile.is_prose() => ColumnKind::Text,
+            None => ColumnKind::Categorical,
+        };
         ColumnPlan {
-            name,
-            kind: forced.unwrap_or(if profile.is_prose() {
-                ColumnKind::Text
-            } else {
-                ColumnKind::Categorical
-            }),
-            width: 1,
             forced: forced.is_some(),
-            is_for_model: false,
-            takes_truth_values: false,
-            has_byte_pixels: false,
-            dates: false,
-            number_format: NumberFormat::Number(self.decimal),
-            nulls: Arc::new(NullValues::new(Some(null_values.unwrap_or_default()))),
+            ..ColumnPlan::new(name, kind, NumberFormat::Number(self.decimal), nulls)
         }
     }
 

@@ -287,7 +287,7 @@ impl ColumnProfile {
 
         // The kind of bytes depends on their content.
         if let DataType::Dictionary(_, value) = array.data_type()
-            && is_bytes(value)
+            && value.is_binary()
             && let Ok(plain) = super::values::cast_checked(array, value)
         {
             return self.add_array(chunk, &plain);
@@ -305,15 +305,13 @@ impl ColumnProfile {
         match array.data_type() {
             DataType::Int64 => self.add_integers(chunk, array.as_primitive::<Int64Type>()),
             DataType::UInt64 => self.add_integers(chunk, array.as_primitive::<UInt64Type>()),
-            DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => {
-                self.add_texts(chunk, array);
-            }
-            kind if (is_image_struct(kind) || is_bytes(kind))
+            kind if kind.is_string() => self.add_texts(chunk, array),
+            kind if (is_image_struct(kind) || kind.is_binary())
                 && (self.has_encoded_images || has_encoded_image(array)) =>
             {
                 self.has_encoded_images = true;
             }
-            kind if is_bytes(kind) => match binary_as_text(array) {
+            kind if kind.is_binary() => match binary_as_text(array) {
                 Some(texts) => {
                     for (row, text) in texts.iter().enumerate() {
                         if let Some(text) = text {
@@ -414,16 +412,6 @@ impl ColumnProfile {
             && self.first_rounded.is_none();
         has_only_texts && self.dates.choose(None).is_some()
     }
-}
-
-pub(crate) fn is_bytes(kind: &DataType) -> bool {
-    matches!(
-        kind,
-        DataType::Binary
-            | DataType::LargeBinary
-            | DataType::BinaryView
-            | DataType::FixedSizeBinary(_)
-    )
 }
 
 /// Whether a text consists of digits and begins with 0, as postal codes and article numbers may.

@@ -108,13 +108,7 @@ pub(super) fn to_numbers(
             DataType::Boolean if !plan.forced => {
                 Err((0, format!("a boolean is not a number: {}", advice(plan))))
             }
-            DataType::Utf8
-            | DataType::LargeUtf8
-            | DataType::Utf8View
-            | DataType::Binary
-            | DataType::LargeBinary
-            | DataType::BinaryView
-            | DataType::FixedSizeBinary(_) => {
+            kind if kind.is_string() || kind.is_binary() => {
                 parse_cells(as_text(array)?.as_string(), plan, invalid_rows)
             }
             DataType::Dictionary(_, value) => to_numbers(
@@ -366,19 +360,12 @@ pub(crate) fn as_text(array: &ArrayRef) -> RowResult<ArrayRef> {
             Ok(Arc::new(texts))
         }
         DataType::Dictionary(_, value) => as_text(&cast_checked(array, value)?),
-        DataType::Binary
-        | DataType::LargeBinary
-        | DataType::BinaryView
-        | DataType::FixedSizeBinary(_) => Ok(match binary_as_text(array) {
+        kind if kind.is_binary() => Ok(match binary_as_text(array) {
             Some(texts) => Arc::new(texts),
             None => Arc::new(hexadecimal(array)?),
         }),
-        DataType::Boolean
-        | DataType::Utf8
-        | DataType::LargeUtf8
-        | DataType::Utf8View
-        | DataType::Null => cast_checked(array, &DataType::LargeUtf8),
-        number if number.is_numeric() => cast_checked(array, &DataType::LargeUtf8),
+        DataType::Boolean | DataType::Null => cast_checked(array, &DataType::LargeUtf8),
+        kind if kind.is_string() || kind.is_numeric() => cast_checked(array, &DataType::LargeUtf8),
         kind if super::chats::is_chat(kind) => super::chats::as_json(array),
         _ => {
             let array = &cast_checked(array, &in_utc(array.data_type()))?;

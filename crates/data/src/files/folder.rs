@@ -48,23 +48,17 @@ impl Folder {
         let metadata = fs::metadata(path).map_err(failed)?;
         let stamps = Stamps::now();
         let filter = Filter::of_shell().for_data();
-        if metadata.is_dir() {
-            let root = path.canonicalize().map_err(failed)?;
-            return Ok(Folder {
-                root,
-                only: None,
-                stamps,
-                fence: None,
-                filter,
-            });
-        }
-        if !metadata.is_file() {
+        let (root, only) = if metadata.is_dir() {
+            (path.canonicalize().map_err(failed)?, None)
+        } else if metadata.is_file() {
+            // A link keeps its own name.
+            let name = name_of(path)?.to_owned();
+            let mut root = std::path::absolute(path).map_err(failed)?;
+            root.pop();
+            (root, Some(name))
+        } else {
             return Err(DataError::source(path, "neither a file nor a folder"));
-        }
-        // A link keeps its own name.
-        let only = Some(name_of(path)?.to_owned());
-        let mut root = std::path::absolute(path).map_err(failed)?;
-        root.pop();
+        };
         Ok(Folder {
             root,
             only,

@@ -96,7 +96,7 @@ impl Import<'_> {
         limits: Limits,
         progress: &mut dyn FnMut(Progress) -> bool,
     ) -> Result<ImportedFiles, DataError> {
-        let mut report = |now| progress(now).then_some(()).ok_or(DataError::Cancelled);
+        let mut report = |now: Progress| now.report(progress);
         let mut on_listed = |done| report(Progress::Rows { done, total: None });
         let listing = Listing::of(self.source, self.scratch, limits.run_files, &mut on_listed)?;
         if self.is_in_place && listing.files > in_place::FILES_MAX {

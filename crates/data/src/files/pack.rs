@@ -43,10 +43,7 @@ impl Pack {
         data.reserve_exact(checksums.len());
         data.extend_from_slice(&checksums);
         Pack {
-            blob: BlobRef {
-                digest: Digest::of(data),
-                bytes: data.len() as u64,
-            },
+            blob: BlobRef::of(data),
             data_bytes,
             checksums: Digest::of(&checksums),
         }

@@ -54,7 +54,6 @@ impl PrepareRequest<'_> {
 fn check_finite(features: &[f32]) -> Result<(), &'static str> {
     let are_finite = features.iter().all(|x| x.is_finite());
     are_finite
-        .then_some(())
         .ok_or("the network computes features that are not finite; its weights may be damaged")
 }
 

@@ -40,7 +40,7 @@ impl StoredRows<'_> {
             rows = later;
             first += file.rows;
         }
-        rows.is_empty().then_some(()).ok_or_else(invalid)
+        rows.is_empty().ok_or_else(invalid)
     }
 
     fn read_file(&self, file: &DatasetFile, rows: &[u64], act: Act<'_>) -> Result<(), DataError> {

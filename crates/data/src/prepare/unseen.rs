@@ -153,19 +153,13 @@ impl ModelColumns {
         number_format: NumberFormat,
     ) -> ColumnPlan {
         ColumnPlan {
-            name: name.to_owned(),
-            kind,
             width: match kind {
                 ColumnKind::Image => self.pixels(),
                 _ => 1,
             },
             forced: true,
             is_for_model: true,
-            takes_truth_values: false,
-            has_byte_pixels: false,
-            dates: false,
-            number_format,
-            nulls: Arc::new(self.nulls()),
+            ..ColumnPlan::new(name.to_owned(), kind, number_format, Arc::new(self.nulls()))
         }
     }
 

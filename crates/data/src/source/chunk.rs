@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use crate::arrow::array::{Array, ArrayRef, AsArray, BooleanArray, LargeStringArray};
 use crate::arrow::compute::filter;
-use crate::convert::{is_bytes, is_image_struct};
+use crate::convert::is_image_struct;
 use crate::error::DataError;
 
 /// The values of a column in the file's own types.
@@ -96,7 +96,7 @@ impl RawChunk {
         };
         let bytes = |column: &RawColumn| match column {
             RawColumn::Array(array)
-                if is_bytes(array.data_type()) || is_image_struct(array.data_type()) =>
+                if array.data_type().is_binary() || is_image_struct(array.data_type()) =>
             {
                 array.get_buffer_memory_size()
             }

@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use bonfire_spec::glob::is_pattern;
+use itertools::Itertools;
 use percent_encoding::percent_decode_str;
 
 use super::images::{DECODED, OTHERS};
@@ -19,7 +20,7 @@ const DEPTH_MAX: u32 = 16;
 /// Maximum number of files of a source. Their paths are kept in memory.
 pub const FILES_MAX: usize = 4_000_000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Format {
     Csv,
     Parquet,
@@ -261,19 +262,10 @@ fn is_note(path: &Path) -> bool {
 /// The format of most files, or the first one if there is a tie. `None` if most files have no known
 /// format.
 fn most_common(files: &[PathBuf]) -> Option<Format> {
-    let count = |format| files.iter().filter(|f| Format::of(f) == format).count();
-    let mut best = (None, 0);
-    let mut seen = Vec::new();
-    for format in files.iter().map(|f| Format::of(f)) {
-        if !seen.contains(&format) {
-            seen.push(format);
-            let count = count(format);
-            if count > best.1 {
-                best = (format, count);
-            }
-        }
-    }
-    best.0
+    let mut formats = files.iter().map(|file| Format::of(file));
+    let counts = formats.clone().counts();
+    let most = counts.values().max()?;
+    formats.find(|format| counts[format] == *most)?
 }
 
 /// Whether a file or folder is not data: it is hidden, or belongs to Spark, such as `_SUCCESS` and
@@ -332,11 +324,7 @@ pub(crate) fn report_files(
 ) -> Result<(), DataError> {
     let done = done as u64;
     let total = total.map(|total| total as u64);
-    if progress(Progress::Rows { done, total }) {
-        Ok(())
-    } else {
-        Err(DataError::Cancelled)
-    }
+    Progress::Rows { done, total }.report(progress)
 }
 
 fn check_count(source: &Path, found: &[PathBuf]) -> Result<(), DataError> {

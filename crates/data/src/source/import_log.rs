@@ -69,16 +69,9 @@ impl ImportLog {
         error: DataError,
         text: impl FnOnce() -> String,
     ) -> Result<(), DataError> {
-        match (error, &mut self.0.borrow_mut().skipped) {
-            (DataError::Cell(error), Some(rows)) if rows.len() < SKIPPED_ROWS_MAX => {
-                let text = text().chars().take(TEXT_MAX).collect();
-                rows.push(SkippedRow {
-                    error: *error,
-                    text,
-                });
-                Ok(())
-            }
-            (error, _) => Err(error),
+        match &mut self.0.borrow_mut().skipped {
+            Some(rows) => add_skipped(rows, error, text),
+            None => Err(error),
         }
     }
 
@@ -87,17 +80,7 @@ impl ImportLog {
     /// # Errors
     /// Returns `error` if too many were skipped.
     pub fn skip_image(&self, error: DataError, text: String) -> Result<(), DataError> {
-        match (error, &mut self.0.borrow_mut().skipped_images) {
-            (DataError::Cell(error), rows) if rows.len() < SKIPPED_ROWS_MAX => {
-                let text = text.chars().take(TEXT_MAX).collect();
-                rows.push(SkippedRow {
-                    error: *error,
-                    text,
-                });
-                Ok(())
-            }
-            (error, _) => Err(error),
-        }
+        add_skipped(&mut self.0.borrow_mut().skipped_images, error, || text)
     }
 
     /// Returns the rows of [`ImportLog::skip_image`] since the last call.
@@ -152,8 +135,7 @@ impl ImportLog {
     /// Adds a notice, once for all files of a source.
     pub fn note(&self, notice: Notice) {
         let notices = &mut self.0.borrow_mut().notices;
-        let is_new = |n: &Notice| n.column != notice.column || n.text != notice.text;
-        if notices.iter().all(is_new) {
+        if !notices.contains(&notice) {
             notices.push(notice);
         }
     }
@@ -198,5 +180,24 @@ impl Read for HashedFile {
         let count = self.file.read(buffer)?;
         self.log.add(&buffer[..count]);
         Ok(count)
+    }
+}
+
+/// Adds the row of an error in a cell. Returns the error if it is another, or if `rows` is full.
+fn add_skipped(
+    rows: &mut Vec<SkippedRow>,
+    error: DataError,
+    text: impl FnOnce() -> String,
+) -> Result<(), DataError> {
+    match error {
+        DataError::Cell(error) if rows.len() < SKIPPED_ROWS_MAX => {
+            let text = text().chars().take(TEXT_MAX).collect();
+            rows.push(SkippedRow {
+                error: *error,
+                text,
+            });
+            Ok(())
+        }
+        error => Err(error),
     }
 }

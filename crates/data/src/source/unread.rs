@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use bonfire_spec::text::list_first;
+use itertools::Itertools;
+
 use super::{RawChunk, RawRows, is_image_name};
 use crate::convert::{file_names, find_file};
 use crate::notice::Notice;
@@ -49,13 +52,12 @@ impl Unread {
 
 fn notice<'a>(paths: impl ExactSizeIterator<Item = &'a PathBuf> + Clone, reason: &str) -> Notice {
     let folders = paths.clone().filter(|path| path.is_dir()).count();
-    let counts: Vec<String> = [(paths.len() - folders, "file"), (folders, "folder")]
+    let counts = [(paths.len() - folders, "file"), (folders, "folder")]
         .into_iter()
         .filter(|(count, _)| *count > 0)
         .map(|(count, noun)| counted(count, noun))
-        .collect();
+        .join(" and ");
     let verb = if paths.len() == 1 { "is" } else { "are" };
-    let counts = counts.join(" and ");
     Notice::source(format!(
         "{counts} {verb} not read ({}): {reason}",
         listed(paths)
@@ -68,19 +70,11 @@ pub(crate) fn counted(count: usize, noun: &str) -> String {
 
 /// The first paths, and the number of the others.
 pub(super) fn listed(paths: impl ExactSizeIterator<Item: AsRef<Path>>) -> String {
-    let more = paths.len().saturating_sub(NAMED_MAX);
-    let shown = paths
-        .take(NAMED_MAX)
-        .map(|path| {
-            let name = path.as_ref().to_string_lossy();
-            name.replace(char::is_control, " ")
-        })
-        .collect::<Vec<_>>()
-        .join(", ");
-    match more {
-        0 => shown,
-        _ => format!("{shown} and {more} more"),
-    }
+    let names = paths.map(|path| {
+        let name = path.as_ref().to_string_lossy();
+        name.replace(char::is_control, " ")
+    });
+    list_first(names, NAMED_MAX)
 }
 
 /// The images in the folder of a table.

@@ -129,10 +129,7 @@ pub fn try_command(copy: &mut Cluster, command: Command) -> Result<(), Refusal> 
 /// Refuses more epochs for a search whose trials have followed a schedule for fewer. Its winner
 /// would not be that of a fresh search.
 fn check_fair_extension(sweep: &Sweep, raised: &Spec) -> Result<(), PlanError> {
-    let mut searched = raised
-        .search
-        .iter()
-        .flat_map(|search| search.space.parameters());
+    let mut searched = raised.searched_parameters().iter();
     let has_rivals = sweep.next > 1
         || searched
             .clone()

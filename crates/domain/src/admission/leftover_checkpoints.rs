@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use super::paths::{is_script, relative_path, words};
 use crate::glob;
 use crate::spec::Program;
+use crate::text::list_first;
 
 /// Maximum number of checkpoints that a warning names.
 const NAMED_MAX: usize = 5;
@@ -111,16 +112,8 @@ fn matches(pattern: &[&str], names: &[&str]) -> bool {
 }
 
 fn list_paths(paths: &BTreeSet<PathBuf>) -> Option<String> {
-    let mut text = paths
-        .iter()
-        .take(NAMED_MAX)
-        .map(|path| path.display().to_string())
-        .collect::<Vec<_>>()
-        .join(", ");
-    if paths.len() > NAMED_MAX {
-        text += &format!(" and {} more", paths.len() - NAMED_MAX);
-    }
-    (!paths.is_empty()).then_some(text)
+    let names = paths.iter().map(|path| path.display());
+    (!paths.is_empty()).then(|| list_first(names, NAMED_MAX))
 }
 
 #[cfg(test)]

@@ -49,11 +49,7 @@ impl Cluster {
         }
 
         self.check_slots_fit(id.sweep, places)?;
-        let worker = self
-            .fleet
-            .workers
-            .get(&first.worker)
-            .ok_or(Refusal::NoSuchWorker)?;
+        let worker = self.worker(first.worker).ok_or(Refusal::NoSuchWorker)?;
 
         let spec = self.sweep(id.sweep).map(|sweep| &sweep.spec);
         let numerics = spec
@@ -89,10 +85,7 @@ impl Cluster {
         // An attempt that continues from a checkpoint of another numerics class is not bit-exact
         // any more.
         if let Some(writer) = trial.last_checkpoint().map(|checkpoint| checkpoint.attempt)
-            && let Some(record) = trial
-                .history
-                .iter()
-                .find(|record| record.attempt.without_member() == writer)
+            && let Some(record) = trial.record_of(writer)
         {
             trial.exact &= is_repeatable && numerics::is_same(&record.numerics, &numerics);
         }
@@ -135,11 +128,7 @@ impl Cluster {
         places: &[Place],
     ) -> Result<(), Refusal> {
         let slot = place.first();
-        let worker = self
-            .fleet
-            .workers
-            .get(&slot.worker)
-            .ok_or(Refusal::NoSuchWorker)?;
+        let worker = self.worker(slot.worker).ok_or(Refusal::NoSuchWorker)?;
         let queue = worker.slots.get(&slot.slot).ok_or(Refusal::NoSuchWorker)?;
         let is_full = queue.len() >= QUEUE_PER_SLOT || worker.admission != Admission::Open;
         if is_full || self.overlaps(worker, id, place, places) {

@@ -197,11 +197,7 @@ impl Fleet {
 
 impl Cluster {
     pub(super) fn lose(&mut self, worker: WorkerId, cause: LostCause, at: WallMs) -> Outcome {
-        let state = self
-            .fleet
-            .workers
-            .get(&worker)
-            .ok_or(Refusal::NoSuchWorker)?;
+        let state = self.worker(worker).ok_or(Refusal::NoSuchWorker)?;
         let name = state.info.name.clone();
         let members = state.attempts().map(|(_, id)| id).collect();
 

@@ -4,7 +4,6 @@
 //! command has changed. The simulation runs [`check_all`], which checks everything.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use crate::cluster::{Cluster, Sweep, Trial, TrialState, WorkerState};
 use crate::id::{Digest, SlotId, TrialId};
@@ -12,16 +11,11 @@ use crate::messages::effect::Effect;
 use crate::placement::QUEUE_PER_SLOT;
 
 /// A broken invariant, with its number in docs/contributing/architecture.md.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{invariant} broken: {what}")]
 pub struct Broken {
     pub invariant: &'static str,
     pub what: String,
-}
-
-impl fmt::Display for Broken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} broken: {}", self.invariant, self.what)
-    }
 }
 
 fn broken(invariant: &'static str, what: String) -> Result<(), Broken> {

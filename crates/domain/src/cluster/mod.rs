@@ -425,6 +425,12 @@ impl Cluster {
         self.fleet.workers.get(&worker)
     }
 
+    /// Returns the attempts that `worker` has, and none for an unknown worker.
+    pub(crate) fn attempts_on(&self, worker: WorkerId) -> impl Iterator<Item = AttemptId> {
+        let state = self.worker(worker).into_iter();
+        state.flat_map(WorkerState::attempts).map(|(_, id)| id)
+    }
+
     /// The workers, and the attempts on their slots.
     pub fn fleet(&self) -> &Fleet {
         &self.fleet

@@ -159,8 +159,15 @@ impl AttemptRecord {
     }
 
     pub(crate) fn failed_or_lost(&self) -> bool {
-        let end = self.ended.as_ref().map(|(_, end)| end);
-        matches!(end, Some(AttemptEnd::Failed { .. } | AttemptEnd::Lost(_)))
+        matches!(
+            self.outcome(),
+            Some(AttemptEnd::Failed { .. } | AttemptEnd::Lost(_))
+        )
+    }
+
+    /// Returns how the attempt has ended.
+    pub(crate) fn outcome(&self) -> Option<&AttemptEnd> {
+        self.ended.as_ref().map(|(_, end)| end)
     }
 }
 
@@ -268,32 +275,40 @@ impl Trial {
         reason.or_else(|| was_waiting.then(not_promoted))
     }
 
+    /// Returns the record of `attempt`, which is given without a member.
+    pub(crate) fn record_of(&self, attempt: Attempt) -> Option<&AttemptRecord> {
+        let mut records = self.history.iter();
+        records.find(|record| record.attempt.without_member() == attempt)
+    }
+
+    /// Returns how the last attempt has ended.
+    pub(crate) fn last_end(&self) -> Option<&AttemptEnd> {
+        self.history.last()?.outcome()
+    }
+
+    /// Returns the detail of the last attempt's end, if that was the failure `wanted`.
+    pub(super) fn detail_of_failure(&self, wanted: Failure) -> Option<&str> {
+        match self.last_end()? {
+            AttemptEnd::Failed { failure, detail } if *failure == wanted => Some(detail),
+            _ => None,
+        }
+    }
+
     /// Whether the latest attempt ended at its target epoch. A value at that epoch is no proof: the
     /// attempt may have been lost before it could save a checkpoint.
     pub(crate) fn ended_at_target(&self) -> bool {
-        let ended = self.history.last().and_then(|record| record.ended.as_ref());
-        ended.is_some_and(|(_, end)| *end == AttemptEnd::Reached)
+        self.last_end() == Some(&AttemptEnd::Reached)
     }
 
     /// Whether the latest attempt ended with a failure. A lost attempt does not count.
     pub(crate) fn has_failed(&self) -> bool {
-        let ended = self.history.last().and_then(|record| record.ended.as_ref());
-        ended.is_some_and(|(_, end)| matches!(end, AttemptEnd::Failed { .. }))
+        matches!(self.last_end(), Some(AttemptEnd::Failed { .. }))
     }
 
     /// Why the trial's values cannot be compared with those of other trials, if its worker has
     /// found that.
     pub(crate) fn incomparable_reason(&self) -> Option<&str> {
-        match self.history.last()?.ended.as_ref()? {
-            (
-                _,
-                AttemptEnd::Failed {
-                    failure: Failure::Incomparable,
-                    detail,
-                },
-            ) => Some(detail),
-            _ => None,
-        }
+        self.detail_of_failure(Failure::Incomparable)
     }
 
     /// Whether a member of a running trial's attempt has failed or was lost, so that the other
@@ -315,8 +330,7 @@ impl Trial {
     /// Number of attempts in a row that were lost for this cause, without a new checkpoint.
     pub(super) fn losses_without_progress(&self, cause: LostCause, resumable_step: u64) -> u32 {
         let is_loss = |record: &&AttemptRecord| {
-            let end = record.ended.as_ref().map(|(_, end)| end);
-            end == Some(&AttemptEnd::Lost(cause)) && record.from_step == resumable_step
+            record.outcome() == Some(&AttemptEnd::Lost(cause)) && record.from_step == resumable_step
         };
         let losses = self.history.iter().rev().take_while(is_loss).count();
         u32::try_from(losses).unwrap_or(u32::MAX)

@@ -2,7 +2,7 @@
 //! reason only after the worker has gone, so the leader remembers which attempts ended with which
 //! job. A new leader does not know the attempts that the previous leader remembered.
 
-use super::{Action, Leader, Pending, Time};
+use super::{Action, Leader, Time};
 use crate::cluster::{Cluster, Trial};
 use crate::id::{AttemptId, Now, TrialId, WorkerId};
 use crate::messages::command::Command;
@@ -76,10 +76,7 @@ impl Leader {
             commands.push(Command::Evict { id, eviction, at });
             false
         });
-        if commands.is_empty() {
-            return None;
-        }
-        Some(self.propose(commands, Pending::default()))
+        self.propose_if_any(commands)
     }
 
     /// How long a trial must wait before it starts again. Its last job may still turn out to have

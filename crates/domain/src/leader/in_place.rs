@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Action, Leader, Pending, Time};
-use crate::cluster::{Cluster, StopRequest, Sweep, SweepState, WorkerState};
+use crate::cluster::{Cluster, Sweep, SweepState};
 use crate::id::{AttemptId, SweepId, WorkerId};
 use crate::messages::command::Command;
 use crate::messages::order::WorkerStatus;
@@ -19,12 +19,8 @@ impl Leader {
         cluster: &Cluster,
         worker: WorkerId,
     ) -> Option<Command> {
-        let started = cluster
-            .worker(worker)
-            .into_iter()
-            .flat_map(WorkerState::attempts)
-            .map(|(_, id)| id.trial);
-        let starts = self.pending.values().flat_map(|pending| &pending.starts);
+        let started = cluster.attempts_on(worker).map(|id| id.trial);
+        let starts = self.proposed_starts();
         let proposed = starts
             .filter(|(_, place)| place.worker == worker)
             .map(|(trial, _)| *trial);
@@ -67,7 +63,7 @@ impl Leader {
                 sweep.state == SweepState::Running
                     && !trial.is_failing()
                     && sweep.would_overwrite(trial)
-                    && matches!(trial.stop_request, None | Some(StopRequest::Yield))
+                    && !trial.is_ending()
             }
             AttemptEnd::Lost(_) => sweep.would_overwrite(trial),
             // A failure may cost the trial its last checkpoint. Only infrastructure failures and
@@ -135,10 +131,7 @@ impl Leader {
             );
         }
 
-        if commands.is_empty() {
-            return None;
-        }
-        Some(self.propose(commands, Pending::default()))
+        self.propose_if_any(commands)
     }
 
     /// Confirms the end of all attempts of a worker that has exited and left no process behind.
@@ -156,11 +149,7 @@ impl Leader {
         let stranded = sweeps.flat_map(Sweep::stranded_in_place).map(|(_, id)| id);
 
         // The worker's removal may be proposed, but not applied yet.
-        let running = cluster
-            .worker(worker)
-            .into_iter()
-            .flat_map(WorkerState::attempts)
-            .map(|(_, id)| id.without_member());
+        let running = cluster.attempts_on(worker).map(AttemptId::without_member);
 
         let commands = stranded
             .chain(running)

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Action, Leader, Pending, Time};
+use super::{Action, Leader, Time};
 use crate::cluster::Cluster;
 use crate::id::{AttemptId, Now, TrialId, WorkerId};
 use crate::messages::command::Command;
@@ -199,9 +199,6 @@ impl Leader {
             measurements.progress_written_at = time.now;
         }
 
-        if commands.is_empty() {
-            return None;
-        }
-        Some(self.propose(commands, Pending::default()))
+        self.propose_if_any(commands)
     }
 }

@@ -142,7 +142,7 @@ struct Pending {
 }
 
 /// The leader's in-memory state. See the description of this module.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Leader {
     config: LeaderConfig,
     next_tag: u64,
@@ -214,36 +214,9 @@ impl Leader {
     pub fn new(time: Time, config: LeaderConfig, cluster: &Cluster) -> (Leader, Vec<Action>) {
         let mut leader = Leader {
             config,
-            next_tag: 0,
-            pending: BTreeMap::new(),
-            contacts: BTreeMap::new(),
-            outage_end: Now(0),
-            is_outage: false,
             unconfirmed: in_place::unconfirmed_sweeps(cluster),
-            lost: VecDeque::new(),
-            absent: VecDeque::new(),
-            stranded: BTreeMap::new(),
-            health: health::failures::Health::default(),
-            suggesting: BTreeSet::new(),
-            uses_results: BTreeMap::new(),
             sweep_queues: SweepQueues::new(config),
-            reservation_holders: BTreeMap::new(),
-            saves: BTreeMap::new(),
-            preempted_by: BTreeMap::new(),
-            reserved: BTreeMap::new(),
-            not_before: BTreeMap::new(),
-            finishing: BTreeSet::new(),
-            stalls: BTreeMap::new(),
-            attempts_ended_with_job: Vec::new(),
-            claims: BTreeMap::new(),
-            deleting: false,
-            unreported_deletions: Vec::new(),
-            asks: Vec::new(),
-            probed_samplers: BTreeMap::new(),
-            slot_recalls: BTreeMap::new(),
-            moving: BTreeSet::new(),
-            gpu_limits: BTreeMap::new(),
-            measurements: measurements::Measurements::default(),
+            ..Leader::default()
         };
         leader.adopt_stranded(time, cluster);
 
@@ -431,6 +404,16 @@ impl Leader {
             tag: self.next_tag,
             commands,
         }
+    }
+
+    /// Proposes commands that nothing waits for, unless there are none.
+    fn propose_if_any(&mut self, commands: Vec<Command>) -> Option<Action> {
+        (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))
+    }
+
+    /// Returns the starts that are proposed, but not yet applied.
+    fn proposed_starts(&self) -> impl Iterator<Item = &(TrialId, Place)> {
+        self.pending.values().flat_map(|pending| &pending.starts)
     }
 
     fn handle_effect(&mut self, time: Time, cluster: &Cluster, effect: Effect) -> Vec<Action> {

@@ -43,7 +43,8 @@ pub enum State {
     Ended,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum RetrainingTask {
     /// Chooses the rows and columns, and holds out rows for the comparison.
     Choose,

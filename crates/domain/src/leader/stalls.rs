@@ -2,7 +2,7 @@
 //! their time limit before it saves a checkpoint. Pools would otherwise submit jobs for it forever.
 
 use super::{Leader, Time};
-use crate::cluster::{Cluster, StopRequest, Trial};
+use crate::cluster::{Cluster, Trial};
 use crate::id::{Attempt, AttemptId, WorkerId};
 use crate::messages::order::WorkerEvent;
 use crate::model::fault::{AttemptEnd, Failure, failed};
@@ -82,8 +82,7 @@ impl Leader {
         let sweep = cluster.sweep(id.trial.sweep)?;
         // The trials on a departing worker are told to yield, so a request to yield is expected
         // here.
-        let may_continue =
-            |trial: &&Trial| matches!(trial.stop_request, None | Some(StopRequest::Yield));
+        let may_continue = |trial: &&Trial| !trial.is_ending();
         let trial = cluster.current(id).filter(may_continue)?;
         let ran_ms = time.wall.0.saturating_sub(trial.limit_start()?.0);
         let has_run = ran_ms >= job.total_ms / 2 && !cluster.is_queued(sweep, trial);

@@ -6,6 +6,8 @@ mod warnings;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use itertools::Itertools;
+
 use crate::search::{Assignment, Value};
 use crate::spec::{
     EPOCHS, Piece, Program, RESUME, SEED, Spec, Torchrun, parameter_names, pieces, prefix_of_all,
@@ -162,14 +164,9 @@ fn fill(
 pub fn json_for_yaml(value: &serde_json::Value) -> String {
     let text = value.to_string();
     match (value, text.split_once('e')) {
-        (serde_json::Value::Array(items), _) => format!(
-            "[{}]",
-            items
-                .iter()
-                .map(json_for_yaml)
-                .collect::<Vec<_>>()
-                .join(",")
-        ),
+        (serde_json::Value::Array(items), _) => {
+            format!("[{}]", items.iter().map(json_for_yaml).join(","))
+        }
         (serde_json::Value::Number(_), Some((digits, exponent))) => {
             let dot = if digits.contains('.') { "" } else { ".0" };
             let sign = if exponent.starts_with(['-', '+']) {
@@ -199,10 +196,7 @@ pub fn python_text(value: &serde_json::Value) -> String {
         Bool(true) => "True".to_owned(),
         Bool(false) => "False".to_owned(),
         Text(text) => text.clone(),
-        Array(items) => format!(
-            "[{}]",
-            items.iter().map(python_repr).collect::<Vec<_>>().join(", ")
-        ),
+        Array(items) => format!("[{}]", items.iter().map(python_repr).join(", ")),
         // Rust switches to an exponent at the same magnitudes as Python, but Python gives the
         // exponent a sign and two digits.
         real if real.is_f64() => {
@@ -248,11 +242,7 @@ pub fn shell_line(words: &[impl AsRef<str>]) -> String {
             format!("'{}'", word.replace('\'', r"'\''"))
         }
     };
-    words
-        .iter()
-        .map(|word| quoted(word.as_ref()))
-        .collect::<Vec<_>>()
-        .join(" ")
+    words.iter().map(|word| quoted(word.as_ref())).join(" ")
 }
 
 #[cfg(test)]

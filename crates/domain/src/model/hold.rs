@@ -13,7 +13,8 @@ use crate::id::{SweepId, WallMs, WorkerId};
 use crate::model::worker::WorkerInfo;
 
 /// A worker with several holds is shown in the state of the kind that comes first here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum HoldKind {
     Draining,
     /// Cordoned: running trials go on.
@@ -90,18 +91,7 @@ impl CordonedGpus {
 impl HoldKind {
     /// The name in documents and metrics.
     pub fn name(self) -> &'static str {
-        match self {
-            HoldKind::Draining => "draining",
-            HoldKind::Closed => "closed",
-            HoldKind::Outdated => "outdated",
-            HoldKind::Unhealthy => "unhealthy",
-            HoldKind::Quarantined => "quarantined",
-            HoldKind::Occupied => "occupied",
-            HoldKind::Checking => "checking",
-            HoldKind::Avoided => "avoided",
-            HoldKind::NoDriver => "no-driver",
-            HoldKind::NoEngine => "no-engine",
-        }
+        self.into()
     }
 }
 

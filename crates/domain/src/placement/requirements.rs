@@ -61,10 +61,7 @@ impl ResourceRequirements {
             is_program: spec.program.is_some(),
             has_image: spec.has_image(),
             has_account: spec.program.iter().any(|program| program.account.is_some()),
-            folder: spec
-                .program
-                .as_ref()
-                .and_then(|program| Some(program.here.as_ref()?.folder.clone())),
+            folder: spec.here().map(|here| here.folder.clone()),
             platform: spec.build().and_then(|build| build.platform.clone()),
             custom_model: match &spec.model {
                 ModelSpec::Custom { name, .. } => Some(name.clone()),

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
-use crate::dataset::DatasetManifest;
+use crate::dataset::{DatasetManifest, total_bytes};
 use crate::id::Digest;
 use crate::spec::Task;
 
@@ -74,7 +74,7 @@ pub fn dataset(cluster: &Cluster, name: &str, version: Option<Digest>) -> Option
         updated: cluster.library().updated(name).map(super::time_text),
         rows: manifest.rows,
         files: manifest.files.len() as u64,
-        bytes: manifest.files.iter().map(|file| file.blob.bytes).sum(),
+        bytes: total_bytes(&manifest.files),
         source: cluster
             .library()
             .source(name, version)

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::parameters_json;
+use super::provenance::text;
 use crate::cluster::{Sweep, Trial};
 use crate::id::Digest;
 use crate::spec::Spec;
@@ -31,10 +32,7 @@ const VALUE_CHARS_MAX: usize = 250;
 
 /// The parameters of a trial's run in a tracker, sorted by name.
 pub fn run_parameters(sweep: &Sweep, trial: &Trial) -> Vec<(String, String)> {
-    let as_text = |(name, value)| match value {
-        Value::String(text) => (name, text),
-        value => (name, value.to_string()),
-    };
+    let as_text = |(name, value)| (name, text(&value));
     hyperparameters(sweep, trial)
         .into_iter()
         .map(as_text)

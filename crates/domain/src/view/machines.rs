@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use super::{WorkerDocument, cordoned_workers, lost_workers, workers};
@@ -47,8 +48,11 @@ pub struct GpuCell {
     pub has_foreign_process: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::IntoStaticStr,
+)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum GpuState {
     /// A job causes load on the GPU, or a foreign process computes on it.
     Busy,
@@ -70,27 +74,19 @@ pub struct JobOnMachine {
 
 impl GpuState {
     pub fn name(self) -> &'static str {
-        match self {
-            GpuState::Busy => "busy",
-            GpuState::Idle => "idle",
-            GpuState::Held => "held",
-            GpuState::Free => "free",
-            GpuState::SetAside => "set-aside",
-        }
+        self.into()
     }
 }
 
 impl GpuCell {
     /// The owners of the jobs, joined by commas. `fleet` stands for the fleet's own token.
     pub fn owners(&self, fleet: &str) -> String {
-        let mut owners: Vec<&str> = self
-            .jobs
+        self.jobs
             .iter()
             .map(|job| job.owner.as_deref().unwrap_or(fleet))
-            .collect();
-        owners.sort_unstable();
-        owners.dedup();
-        owners.join(",")
+            .sorted()
+            .dedup()
+            .join(",")
     }
 
     fn add_job(&mut self, job: JobOnMachine, is_idle: Option<bool>, idle_ms: u64) {

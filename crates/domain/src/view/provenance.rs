@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -316,12 +317,10 @@ fn packages(sweep: &Sweep, trial: &Trial) -> Facts {
 }
 
 fn named_files(seen: &SeenFiles) -> String {
-    let files: Vec<String> = seen
-        .files
+    seen.files
         .iter()
         .map(|(name, digest)| format!("{name} {}", digest.short()))
-        .collect();
-    files.join(", ")
+        .join(", ")
 }
 
 fn flatten(path: &str, value: &Value, into: &mut Facts) {
@@ -336,7 +335,7 @@ fn flatten(path: &str, value: &Value, into: &mut Facts) {
     }
 }
 
-fn text(value: &Value) -> String {
+pub(super) fn text(value: &Value) -> String {
     value
         .as_str()
         .map_or_else(|| value.to_string(), str::to_owned)

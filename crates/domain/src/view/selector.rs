@@ -69,6 +69,11 @@ pub enum SelectError {
 }
 
 impl SelectError {
+    fn none(kind: &'static str, text: &str) -> SelectError {
+        let text = text.to_owned();
+        SelectError::None { kind, text }
+    }
+
     /// Whether the selector is malformed or ambiguous, as opposed to naming something that does not
     /// exist.
     pub fn is_wrong_request(&self) -> bool {
@@ -104,10 +109,7 @@ pub fn choose<'a>(
     }
 
     match matches.as_slice() {
-        [] => Err(SelectError::None {
-            kind,
-            text: text.to_owned(),
-        }),
+        [] => Err(SelectError::none(kind, text)),
         [only] => Ok(only),
         [first, second, ..] => Err(SelectError::Many {
             kind,
@@ -140,10 +142,9 @@ pub fn sweep(cluster: &Cluster, text: &str) -> Result<SweepId, SelectError> {
         text,
         cluster.sweeps().map(|sweep| sweep.name.as_str()),
     )?;
-    cluster.sweep_named(name).ok_or_else(|| SelectError::None {
-        kind: "sweep",
-        text: text.to_owned(),
-    })
+    cluster
+        .sweep_named(name)
+        .ok_or_else(|| SelectError::none("sweep", text))
 }
 
 /// Finds a dataset by name, unique prefix or `last`, which means the most recently added dataset.
@@ -209,10 +210,7 @@ fn missing_trial(cluster: &Cluster, id: SweepId, text: &str) -> SelectError {
         Some(sweep) => SelectError::NoTrials {
             sweep: sweep.name.clone(),
         },
-        None => SelectError::None {
-            kind: "trial",
-            text: text.to_owned(),
-        },
+        None => SelectError::none("trial", text),
     }
 }
 
@@ -232,10 +230,7 @@ pub fn checkpoint(
     text: &str,
     best: bool,
 ) -> Result<(TrialId, u64), SelectError> {
-    let missing = || SelectError::None {
-        kind: "checkpoint",
-        text: text.to_owned(),
-    };
+    let missing = || SelectError::none("checkpoint", text);
     let (name, step) = match text.rsplit_once('@') {
         Some((name, step)) => {
             let not_a_checkpoint = |_| SelectError::NotACheckpoint {
@@ -312,10 +307,7 @@ pub fn worker(cluster: &Cluster, text: &str) -> Result<WorkerId, SelectError> {
         .collect();
 
     match ids[..] {
-        [] => Err(SelectError::None {
-            kind: "worker",
-            text: text.to_owned(),
-        }),
+        [] => Err(SelectError::none("worker", text)),
         [id] => Ok(id),
         [first, second, ..] => Err(SelectError::SameName {
             name: name.to_owned(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -137,12 +138,12 @@ pub(super) fn schedule_warning(sweep: &Sweep) -> Option<WarningDocument> {
         // A trial that has ended may not have reached its last stages.
         let counts =
             |stage: &&TrainingStage| !trial.state.is_terminal() || stage.from_step < last_step;
-        let mut lengths: Vec<u32> = stages
+        let lengths: Vec<u32> = stages
             .iter()
             .filter(counts)
             .map(|stage| stage.epochs)
+            .dedup()
             .collect();
-        lengths.dedup();
         if !lengths.is_empty() {
             by_lengths.entry(lengths).or_default().push(trial.number);
         }
@@ -161,9 +162,9 @@ pub(super) fn schedule_warning(sweep: &Sweep) -> Option<WarningDocument> {
     let text = format!(
         "its learning rate schedule was planned for {} epochs, and that of {} for {}, so the ranking does not compare the parameters \
          alone. For a fair ranking, run a new sweep with train.epochs: {longest}",
-        one_after_the_other(lengths),
+        lengths.iter().join(" and then "),
         sweep.label_of(*others.first()?),
-        one_after_the_other(other_lengths),
+        other_lengths.iter().join(" and then "),
     );
     let labels = numbers.iter().map(|number| sweep.label_of(*number));
     Some(WarningDocument {
@@ -171,9 +172,4 @@ pub(super) fn schedule_warning(sweep: &Sweep) -> Option<WarningDocument> {
         text,
         trials: labels.take(TRIALS_MAX).collect(),
     })
-}
-
-fn one_after_the_other(lengths: &[u32]) -> String {
-    let texts: Vec<String> = lengths.iter().map(u32::to_string).collect();
-    texts.join(" and then ")
 }

@@ -151,8 +151,7 @@ pub fn step_runs(cluster: &Cluster, owner: Option<&str>, query: &StepRunsQuery) 
 }
 
 fn changed_variables(sweep: &Sweep, now: &BTreeMap<String, Digest>) -> BTreeSet<String> {
-    let program = sweep.spec.program.as_ref();
-    let Some(here) = program.and_then(|program| program.here.as_ref()) else {
+    let Some(here) = sweep.spec.here() else {
         return BTreeSet::new();
     };
     let has_changed = |name: &&String| {
@@ -187,14 +186,7 @@ fn step_run(
     let ends: Option<Vec<WallMs>> = attempts()
         .map(|attempt| Some(attempt.ended.as_ref()?.0))
         .collect();
-    let winner = sweep
-        .best_trial()
-        .and_then(|(_, number)| sweep.trial(number));
-    let here = sweep
-        .spec
-        .program
-        .as_ref()
-        .and_then(|program| program.here.as_ref());
+    let winner = sweep.winner();
 
     StepRun {
         sweep: sweep.name.clone(),
@@ -227,7 +219,7 @@ fn step_run(
         has_results_of_old_program: trials.iter().any(|trial| {
             trial.state == TrialState::Completed && sweep.has_replaced_program_of(trial)
         }),
-        folder: here.map(|here| here.folder.clone()),
+        folder: sweep.spec.here().map(|here| here.folder.clone()),
         changed_variables: BTreeSet::new(),
         predecessors: cluster.current_predecessors(sweep),
         submitted: sweep.submitted_settings().clone(),

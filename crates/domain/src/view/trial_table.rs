@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{SweepDocument, TrialRow};
 use crate::cells::{Cell, Table};
+use crate::spec::value_from_json;
 
 /// The last metrics of each trial.
 pub type Finals = Vec<BTreeMap<String, f64>>;
@@ -152,17 +153,10 @@ pub fn qualified(kind: &str, name: &str, is_taken: impl Fn(&str) -> bool) -> Str
 }
 
 pub fn cell(value: &serde_json::Value) -> Cell {
-    match value {
-        serde_json::Value::Bool(b) => Cell::Bool(*b),
-        serde_json::Value::String(s) => Cell::Text(s.clone()),
-        serde_json::Value::Number(n) => match (n.as_i64(), n.as_f64()) {
-            (Some(i), _) => Cell::Int(i),
-            (None, Some(x)) => Cell::Real(x),
-            (None, None) => Cell::Null,
-        },
-        serde_json::Value::Null => Cell::Null,
-        list => Cell::Text(list.to_string()),
+    if value.is_array() || value.is_object() {
+        return Cell::Text(value.to_string());
     }
+    value_from_json(value).unwrap_or(Cell::Null)
 }
 
 #[cfg(test)]

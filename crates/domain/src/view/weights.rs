@@ -19,8 +19,7 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
         return None;
     }
 
-    let (_, number) = sweep.best_trial()?;
-    let trial = sweep.trial(number)?;
+    let trial = sweep.winner()?;
     let files = super::artifacts_of(cluster, sweep.id_of(trial.number), &Default::default());
     let has_packed = sweep
         .outputs(trial.number)

@@ -1,5 +1,6 @@
 //! The settings that may be hyperparameters, and their ranges. No I/O.
 
+use itertools::Itertools;
 use serde_json::{Value, json};
 
 use super::options::FirstRun;
@@ -175,12 +176,10 @@ pub(super) fn candidates<'a>(kind: Hyperparameter, first: &FirstRun<'a>) -> Vec<
             );
             Some((rank, one))
         });
-    let mut ranked: Vec<_> = ranked.collect();
-    ranked.sort_by_key(|(rank, _)| *rank);
 
     // The start of a warm-up is the last resort, however many settings come before it.
     let (starts, others): (Vec<_>, Vec<_>) = ranked
-        .into_iter()
+        .sorted_by_key(|(rank, _)| *rank)
         .map(|(_, one)| one)
         .partition(|one| one.is_start_of_warm_up(first.survey));
     let others = others.into_iter().take(CANDIDATES_MAX);

@@ -2,6 +2,7 @@
 
 use bonfire_client::sweep::job::escape;
 use bonfire_launch::parameter_file::ParameterFile;
+use itertools::Itertools;
 
 use super::page::{list, quoted};
 use crate::survey::metrics::Metric;
@@ -119,14 +120,8 @@ impl Arguments {
     }
 
     pub fn yaml(&self) -> String {
-        format!(
-            "[{}]",
-            self.items()
-                .iter()
-                .map(|item| item_yaml(item))
-                .collect::<Vec<_>>()
-                .join(", ")
-        )
+        let items = self.items().iter().map(|item| item_yaml(item)).join(", ");
+        format!("[{items}]")
     }
 }
 
@@ -183,7 +178,7 @@ fn written_in<'a>(command: &'a [String], survey: &'a Survey) -> impl Iterator<It
 
 /// A file counts if it has the learning rate. Others describe a model or a dataset.
 fn in_files(survey: &Survey) -> Vec<Setting> {
-    let mut paths: Vec<_> = survey
+    let paths = survey
         .read
         .iter()
         .filter(|path| {
@@ -191,11 +186,10 @@ fn in_files(survey: &Survey) -> Vec<Setting> {
                 .iter()
                 .any(|end| path.ends_with(end))
         })
-        .collect();
-    paths.sort_by_key(|path| (path.ends_with(".json"), path.len()));
+        .sorted_by_key(|path| (path.ends_with(".json"), path.len()));
     let rates = survey.used(Hyperparameter::Lr);
     let mut settings = Vec::new();
-    for path in paths.into_iter().take(SETTINGS_FILES_MAX) {
+    for path in paths.take(SETTINGS_FILES_MAX) {
         let Ok(file) = ParameterFile::read(path.as_ref()) else {
             continue;
         };

@@ -2,6 +2,7 @@
 
 use bonfire_client::text;
 use bonfire_domain::spec::check;
+use itertools::Itertools;
 use serde_json::json;
 
 const COMMENT_CHARS_MAX: usize = 140;
@@ -26,7 +27,7 @@ impl Page {
 
     /// A line, with what it follows from.
     pub fn seen(&mut self, line: impl AsRef<str>, evidence: &str) {
-        let evidence = evidence.split_whitespace().collect::<Vec<_>>().join(" ");
+        let evidence = evidence.split_whitespace().join(" ");
         self.line(format!(
             "{}  # {}",
             line.as_ref(),
@@ -75,12 +76,6 @@ pub(super) fn quoted(text: &str) -> String {
 }
 
 pub(super) fn list(items: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    format!(
-        "[{}]",
-        items
-            .into_iter()
-            .map(|item| quoted(item.as_ref()))
-            .collect::<Vec<_>>()
-            .join(", ")
-    )
+    let items = items.into_iter().map(|item| quoted(item.as_ref()));
+    format!("[{}]", items.format(", "))
 }

@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::SystemTime;
 
+use itertools::Itertools;
+
 use super::compare;
 use super::observe::{Observed, Observer};
 use super::options::{Arguments, FirstRun, item_yaml};
@@ -133,10 +135,10 @@ fn steps_behind(checkpoint: &Series, first: &Survey, second: &Survey) -> Option<
 /// The newest checkpoint may be cut short, or leave nothing to train. So the one before is taken.
 fn checkpoint_to_try(series: &Series, survey: &Survey) -> Option<String> {
     let paths = series.paths.iter().map(|path| survey.folder.join(path));
-    let mut found: Vec<_> = paths
+    let found: Vec<_> = paths
         .filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path)))
+        .sorted()
         .collect();
-    found.sort();
     Some(
         found
             .get(found.len().saturating_sub(2))?
@@ -262,15 +264,12 @@ fn options<'a>(first: &FirstRun<'a>) -> Vec<ResumeOption<'a>> {
         ))
     };
 
-    let mut ranked: Vec<_> = first
+    first
         .settings
         .iter()
         .filter(|one| one.way <= Way::Found)
         .filter_map(option)
-        .collect();
-    ranked.sort_by_key(|(rank, (setting, _))| (setting.way == Way::Found, *rank));
-    ranked
-        .into_iter()
+        .sorted_by_key(|(rank, (setting, _))| (setting.way == Way::Found, *rank))
         .map(|(_, option)| option)
         .take(OPTIONS_MAX)
         .collect()

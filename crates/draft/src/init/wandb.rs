@@ -153,10 +153,11 @@ fn command_of(
     };
     let all = |prefix| arguments(prefix, false);
 
-    let words = written.as_array().unwrap_or(&usual).iter().map(|word| {
-        word.as_str()
-            .map_or_else(|| word.to_string(), str::to_owned)
-    });
+    let words = written
+        .as_array()
+        .unwrap_or(&usual)
+        .iter()
+        .map(bonfire_client::text::exact);
     words
         .flat_map(|word| match word.as_str() {
             "${env}" => Vec::new(),

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use bonfire_client::text;
 use bonfire_domain::model::outputs::WEIGHTS;
+use itertools::Itertools;
 
 use super::contents::{Content, glance, has_weights};
 use super::names::{has_word, words};
@@ -252,8 +253,5 @@ pub fn pattern_of(path: &str) -> String {
             None => name.to_owned(),
         }
     };
-    path.split('/')
-        .map(generalise)
-        .collect::<Vec<_>>()
-        .join("/")
+    path.split('/').map(generalise).join("/")
 }

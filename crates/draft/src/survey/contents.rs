@@ -99,8 +99,7 @@ pub fn has_weights(survey: &Survey, path: &str, file: &Written) -> bool {
             sample
                 .iter()
                 .map(|byte| format!(r"\x{byte:02x}"))
-                .collect::<Vec<_>>()
-                .concat()
+                .collect::<String>()
         })
         .collect();
     !choices.is_empty()

@@ -13,8 +13,8 @@ const TO_MINIMIZE: &str = "nll perplexity ppl error err mse rmse mae wer cer fid
 const TO_MAXIMIZE: &str =
     "accuracy acc top prec map auc auroc f r iou miou dice bleu rouge psnr score reward return";
 const NO_MEASURES: &str = "best time runtime second sec scale lr";
-const EPOCHS: &str = "epoch ep";
-const STEPS: &str = "step iter iteration";
+pub(super) const EPOCHS: &str = "epoch ep";
+pub(super) const STEPS: &str = "step iter iteration";
 /// So many candidates get a checked pattern.
 pub const CHECKED_MAX: usize = 10;
 
@@ -133,13 +133,13 @@ impl Metric {
         ))
     }
 
-    fn changes(&self) -> Vec<f64> {
+    pub(super) fn changes(&self) -> Vec<f64> {
         let mut values = self.values();
         values.dedup();
         values
     }
 
-    fn is_called(&self, wanted: &str) -> bool {
+    pub(super) fn is_called(&self, wanted: &str) -> bool {
         words(&self.name)
             .last()
             .is_some_and(|last| has_word(last, wanted))

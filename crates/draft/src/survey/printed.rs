@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use itertools::Itertools;
 use regex::{Regex, escape};
 
 use super::Survey;
@@ -55,14 +56,14 @@ pub(super) fn all(survey: &Survey) -> Vec<Metric> {
     let mut above = "";
     for (number, line) in survey.lines.iter().enumerate() {
         for found in labelled(&line.text).chain(cells(above, &line.text)) {
-            let parts = found
+            let mut parts = found
                 .name
                 .split(|c: char| !c.is_alphanumeric())
                 .filter(|word| !word.is_empty());
             let metric = all
                 .entry(found.pattern)
                 .or_insert_with_key(|pattern| Metric {
-                    name: parts.collect::<Vec<_>>().join("_").to_lowercase(),
+                    name: parts.join("_").to_lowercase(),
                     pattern: pattern.clone(),
                     evidence: line.text.clone(),
                     ..Metric::default()
@@ -206,10 +207,7 @@ fn labelled(line: &str) -> impl Iterator<Item = Found> {
             .or_else(|| earlier().find(|word| word.len() >= 4))
             .filter(|_| !has_word(label, "epoch"));
         let between = escape(&found[2]);
-        let between = format!("^{between}$")
-            .split_whitespace()
-            .collect::<Vec<_>>()
-            .join(r"\s*");
+        let between = format!("^{between}$").split_whitespace().join(r"\s*");
         let between = between[1..between.len() - 1].trim_end_matches(r"\s*");
         let space = if between.is_empty() { r"\s+" } else { r"\s*" };
         let mean = if found.get(4).is_some() {

@@ -4,7 +4,6 @@
 use bonfire_client::text;
 use serde::Deserialize;
 
-use super::names::{has_word, words};
 use super::{Survey, metrics, printed};
 
 /// How a script that begins again can do better.
@@ -149,20 +148,16 @@ impl Comparison<'_> {
         let all: Vec<_> = metrics::logged(survey)
             .chain(printed::all(survey))
             .collect();
-        let called = |names: &'static str| {
-            let is_called =
-                move |name: &str| words(name).last().is_some_and(|last| has_word(last, names));
-            all.iter().filter(move |one| is_called(&one.name))
-        };
+        let called = |names: &'static str| all.iter().filter(move |one| one.is_called(names));
 
         // If the script counts epochs, its steps may begin again in each epoch.
-        let (unit, names) = if called("epoch ep").any(|one| one.readings.len() > 1) {
-            ("epoch", "epoch ep")
+        let (unit, names) = if called(metrics::EPOCHS).any(|one| one.readings.len() > 1) {
+            ("epoch", metrics::EPOCHS)
         } else {
-            ("step", "step iter iteration")
+            ("step", metrics::STEPS)
         };
         let mut counters = called(names)
-            .filter(|one| one.values().is_sorted() && changes(&one.values()).len() > 1)
+            .filter(|one| one.values().is_sorted() && one.changes().len() > 1)
             .peekable();
         counters.peek()?;
         counters

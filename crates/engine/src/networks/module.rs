@@ -323,30 +323,22 @@ impl<F: FnMut(Range<usize>, &mut [f32])> ModuleMapper for UpdateBuffers<F> {
 /// # Errors
 /// [`TrainError::Backend`] if the device cannot be read.
 pub(crate) fn read_buffers<M: Module>(module: &M) -> Result<Vec<Vec<SharedValues>>, TrainError> {
-    let mut read = ReadBuffers {
-        buffers: Ok(vec![]),
-    };
-    module.visit(&mut read);
-    read.buffers
-}
-
-struct ReadBuffers {
-    buffers: Result<Vec<Vec<SharedValues>>, TrainError>,
-}
-
-impl ModuleVisitor for ReadBuffers {
-    fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
-        if param.is_require_grad() {
-            return;
-        }
-        let Ok(buffers) = &mut self.buffers else {
-            return;
-        };
-        match read_floats(param.val().inner()) {
-            Ok(values) => buffers.push(vec![SharedValues::new(values)]),
-            Err(error) => self.buffers = Err(error),
+    struct Buffers(Vec<Result<Vec<f32>, TrainError>>);
+    impl ModuleVisitor for Buffers {
+        fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
+            if !param.is_require_grad() {
+                self.0.push(read_floats(param.val().inner()));
+            }
         }
     }
+    let mut buffers = Buffers(Vec::new());
+    module.visit(&mut buffers);
+    let as_block = |values| vec![SharedValues::new(values)];
+    buffers
+        .0
+        .into_iter()
+        .map(|values| values.map(as_block))
+        .collect()
 }
 
 /// Replaces float tensors, by path, with values in little-endian f32. The caller has checked the

@@ -118,15 +118,25 @@ impl NetInput for Tensor<2, Int> {
         rows: usize,
         shape: &InputShape,
     ) -> Result<Tensor<2, Int>, String> {
-        let BatchInput::Tokens(tokens) = input else {
-            return Err("it has numbers, but the model reads tokens".to_owned());
-        };
         let width = width(shape);
-        check_length("input", tokens.len(), rows, width)?;
+        let tokens = tokens_of(input, rows, width)?;
         check_ids("token", &tokens, VOCABULARY as usize)?;
         Ok(Tensor::from_data(
             TensorData::new(tokens, [rows, width]),
             device,
         ))
     }
+}
+
+/// The tokens of an input, which must have `context` of them for each row.
+pub(crate) fn tokens_of(
+    input: BatchInput,
+    rows: usize,
+    context: usize,
+) -> Result<Vec<i32>, String> {
+    let BatchInput::Tokens(tokens) = input else {
+        return Err("it has numbers, but the model reads tokens".to_owned());
+    };
+    check_length("input", tokens.len(), rows, context)?;
+    Ok(tokens)
 }

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use bonfire_spec::BatchInput;
 use bonfire_spec::dataset::{Encoding, InputShape};
 
 /// Number of values in an input row.
@@ -44,5 +45,16 @@ pub(crate) fn check_ids(what: &str, ids: &[i32], count: usize) -> Result<(), Str
     match ids.iter().find(|id| !is_valid(id)) {
         Some(id) => Err(format!("{what} {id} is not in 0..{count}")),
         None => Ok(()),
+    }
+}
+
+pub(crate) fn check_input_length(
+    input: &BatchInput,
+    rows: usize,
+    width: usize,
+) -> Result<(), String> {
+    match input {
+        BatchInput::Values(values) => check_length("input", values.len(), rows, width),
+        BatchInput::Tokens(tokens) => check_length("input", tokens.len(), rows, width),
     }
 }

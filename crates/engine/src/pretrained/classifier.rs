@@ -11,6 +11,7 @@ use super::published::{HEAD, PublishedFile, permuted, tensors_of, write};
 use super::vision::bicubic;
 use super::{ImageEncoder, Layers, Resnet, TextEncoder, with_body};
 use crate::error::SavedError;
+use crate::train::codec::floats;
 
 /// The shape and the values of a tensor.
 type Floats = (Vec<usize>, Vec<f32>);
@@ -29,9 +30,7 @@ pub fn classifier_weights(
     let file = PublishedFile::open(exported)?;
     let read = |name: &str, shape: &[usize]| -> Result<Floats, SavedError> {
         let (_, tensor) = file.find(name, shape)?;
-        let bytes = permuted(tensor, &[]);
-        let values = bytes.as_chunks().0.iter().copied().map(f32::from_le_bytes);
-        Ok((tensor.shape().to_vec(), values.collect()))
+        Ok((tensor.shape().to_vec(), floats(&permuted(tensor, &[]))))
     };
     let family = match architecture {
         Architecture::Encoder(encoder) => Some(encoder.family),

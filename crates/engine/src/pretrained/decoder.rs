@@ -22,9 +22,9 @@ use crate::kernels::{
     Adapter, Bits, DropoutMask, FrozenLayer, FrozenValues, Heads, KeptKeys, PackedAttention,
     Rotation, add, cast, dropout, frozen_linear, rms_norm, select_rows, swiglu, tensor_linear,
 };
-use crate::networks::net::{Net, NetInput, Pass};
+use crate::networks::net::{Net, NetInput, Pass, tokens_of};
 use crate::numbers::packing::Packed;
-use crate::numbers::shapes::{check_ids, check_length, width};
+use crate::numbers::shapes::{check_ids, width};
 
 /// Which tensors of a [`Decoder`] are parameters. The others are read from its file.
 #[derive(Clone, Copy)]
@@ -243,10 +243,7 @@ impl NetInput for DecoderInput {
         rows: usize,
         shape: &InputShape,
     ) -> Result<Self, String> {
-        let BatchInput::Tokens(tokens) = input else {
-            return Err("it has numbers, but the model reads tokens".to_owned());
-        };
-        check_length("input", tokens.len(), rows, width(shape))?;
+        let tokens = tokens_of(input, rows, width(shape))?;
         // Each example of a tokenizer has a marked token. Bytes have no marks.
         let packed = if tokens.iter().any(|token| *token >= HAS_TARGET) {
             Packed::of_examples(tokens.chunks(width(shape)))

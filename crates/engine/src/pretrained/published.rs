@@ -14,6 +14,7 @@ use serde_json::{Map, json};
 use super::{BODY, Body, ImageEncoder, Layers, Resnet, TextEncoder, decoder, with_body};
 use crate::error::SavedError;
 use crate::numbers::random::Random;
+use crate::train::codec::open;
 
 pub(super) const PART: &str = "model.safetensors";
 /// The key for `tokenizer.json` in the metadata of an exported file.
@@ -89,11 +90,26 @@ pub(super) fn permuted(tensor: &TensorView<'_>, axes: &[usize]) -> Vec<u8> {
     out.into_flattened()
 }
 
-pub(super) fn open<'a>(part: &'static str, bytes: &'a [u8]) -> Result<SafeTensors<'a>, SavedError> {
-    SafeTensors::deserialize(bytes).map_err(|error| SavedError::Format {
-        part,
-        problem: error.to_string(),
-    })
+/// Accepts each type of floats that can be converted to f32.
+pub(super) fn check_floats(
+    name: &str,
+    tensor: &TensorView<'_>,
+    shape: &[usize],
+) -> Result<(), SavedError> {
+    let is_float = matches!(tensor.dtype(), Dtype::F32 | Dtype::F16 | Dtype::BF16);
+    if is_float && tensor.shape() == shape {
+        return Ok(());
+    }
+    let found = (tensor.dtype(), tensor.shape());
+    Err(SavedError::shape(PART, name, found, (Dtype::F32, shape)))
+}
+
+pub(super) fn as_written<'a>(tensor: &TensorView<'a>) -> Written<'a> {
+    (
+        tensor.dtype(),
+        tensor.shape().to_vec(),
+        tensor.data().into(),
+    )
 }
 
 /// The tensors of a file by their plain names, each with its name in the file.
@@ -112,23 +128,12 @@ impl<'a> PublishedFile<'a> {
         name: &str,
         shape: &[usize],
     ) -> Result<&(String, TensorView<'a>), SavedError> {
-        let part = PART;
         let expected = permuted_shape(shape, &published_axes(name, shape.len()));
-        let name = name.to_owned();
-        let Some(found @ (_, tensor)) = self.0.get(&name) else {
-            return Err(SavedError::Missing { part, name });
+        let Some(found @ (_, tensor)) = self.0.get(name) else {
+            return Err(SavedError::missing(PART, name));
         };
-        let is_float = matches!(tensor.dtype(), Dtype::F32 | Dtype::F16 | Dtype::BF16);
-        if is_float && tensor.shape() == expected {
-            Ok(found)
-        } else {
-            Err(SavedError::Shape {
-                part,
-                name,
-                found: format!("{:?} {:?}", tensor.dtype(), tensor.shape()),
-                expected: format!("F32 {expected:?}"),
-            })
-        }
+        check_floats(name, tensor, &expected)?;
+        Ok(found)
     }
 
     pub fn check<B: Body>(&self, body: &B) -> Result<(), SavedError> {
@@ -203,17 +208,11 @@ pub fn export(
     }
     let file = PublishedFile::open(published)?;
     let trained = open("weights", trained)?;
-    let unchanged = file.0.values().map(|(name, tensor)| {
-        (
-            name.as_str(),
-            (
-                tensor.dtype(),
-                tensor.shape().to_vec(),
-                tensor.data().into(),
-            ),
-        )
-    });
-    let mut tensors: BTreeMap<&str, Written<'_>> = unchanged.collect();
+    let mut tensors: BTreeMap<&str, Written<'_>> = file
+        .0
+        .values()
+        .map(|(name, tensor)| (name.as_str(), as_written(tensor)))
+        .collect();
 
     let in_pytorch = |name: &str, tensor: &TensorView<'_>| {
         let axes = published_axes(name, tensor.shape().len());
@@ -227,22 +226,16 @@ pub fn export(
     for (path, name, shape) in with_body!(architecture, |new| tensors_of(&new(&Device::flex()))) {
         if let Ok(tensor) = trained.tensor(&format!("{BODY}{path}")) {
             let (original, _) = file.find(&name, &shape)?;
-            let tensor =
-                TensorView::new(tensor.dtype(), shape, tensor.data()).map_err(|error| {
-                    SavedError::Format {
-                        part: "weights",
-                        problem: format!("{path}: {error}"),
-                    }
-                })?;
+            let tensor = TensorView::new(tensor.dtype(), shape, tensor.data())
+                .map_err(|error| SavedError::format("weights", format!("{path}: {error}")))?;
             tensors.insert(original, in_pytorch(&name, &tensor));
         }
     }
 
     for (path, name) in HEAD.into_iter().zip(head_names(architecture)) {
-        let tensor = trained.tensor(path).map_err(|_| SavedError::Missing {
-            part: "weights",
-            name: path.to_owned(),
-        })?;
+        let tensor = trained
+            .tensor(path)
+            .map_err(|_| SavedError::missing("weights", path))?;
         tensors.insert(name, in_pytorch(name, &tensor));
     }
 
@@ -260,14 +253,9 @@ pub fn head_of(architecture: &Architecture, exported: &[u8]) -> Result<Vec<u8>, 
         let is_valid = |tensor: &TensorView<'_>| {
             tensor.dtype() == Dtype::F32 && tensor.shape().len() == dimensions
         };
-        let tensor =
-            file.tensor(name)
-                .ok()
-                .filter(is_valid)
-                .ok_or_else(|| SavedError::Missing {
-                    part: PART,
-                    name: name.to_owned(),
-                })?;
+        let Some(tensor) = file.tensor(name).ok().filter(is_valid) else {
+            return Err(SavedError::missing(PART, name));
+        };
         let axes = axes(name, dimensions);
         let shape = permuted_shape(tensor.shape(), &axes);
         tensors.insert(path, (Dtype::F32, shape, permuted(&tensor, &axes).into()));
@@ -287,12 +275,7 @@ pub fn merge_shards(shards: &[Vec<u8>]) -> Result<Vec<u8>, (usize, String)> {
     }
     let mut tensors: BTreeMap<&str, Written<'_>> = BTreeMap::new();
     for (index, (name, tensor)) in &found {
-        let written = (
-            tensor.dtype(),
-            tensor.shape().to_vec(),
-            tensor.data().into(),
-        );
-        if tensors.insert(name, written).is_some() {
+        if tensors.insert(name, as_written(tensor)).is_some() {
             return Err((*index, format!("another shard has {name} too")));
         }
     }
@@ -317,10 +300,7 @@ pub fn random_weights(architecture: &Architecture) -> Result<Vec<u8>, SavedError
             1 => f32::from(is_factor),
             _ => bound * (2.0 * random.below(LEVELS) as f32 / LEVELS as f32 - 1.0),
         });
-        let bytes = values
-            .map(f32::to_le_bytes)
-            .collect::<Vec<_>>()
-            .into_flattened();
+        let bytes: Vec<u8> = values.flat_map(f32::to_le_bytes).collect();
         (name.as_str(), (Dtype::F32, shape, bytes.into()))
     });
     Ok(write(written.collect(), None))

@@ -15,15 +15,12 @@ use burn::nn::pool::{MaxPool2d, MaxPool2dConfig};
 use burn::tensor::{Device, FloatDType, Tensor};
 
 use super::Body;
-use crate::error::TrainError;
 use crate::kernels::{branch, cast, max_pool2d, padded_conv2d, relu_of_sum, scale_columns};
 use crate::networks::net::{Net, NetInput, Pass};
 
 const STEM_CHANNELS: usize = 64;
 /// Added to variances.
 const EPSILON: f32 = 1e-5;
-/// Number of input values for which features are computed at a time: 8 images of 224 by 224 pixels.
-const VALUES_AT_ONCE: usize = 8 * 3 * 224 * 224;
 
 #[derive(Module, Debug)]
 pub(super) struct Resnet {
@@ -194,15 +191,6 @@ impl Body for Resnet {
             transformers_name(path)
         }
     }
-
-    fn features(
-        input: &BatchInput,
-        row_width: usize,
-        scale: usize,
-        compute: &dyn Fn(BatchInput, usize) -> Result<Vec<f32>, TrainError>,
-    ) -> Result<Vec<f32>, TrainError> {
-        features_of_images(input, row_width, scale, compute)
-    }
 }
 
 fn timm_name(path: &str) -> String {
@@ -252,24 +240,4 @@ fn transformers_name(path: &str) -> String {
         "kernel" => format!("{layer}.convolution.weight"),
         _ => format!("{layer}.normalization.{tensor}"),
     }
-}
-
-/// [`Body::features`] for images.
-pub(super) fn features_of_images(
-    input: &BatchInput,
-    row_width: usize,
-    scale: usize,
-    compute: &dyn Fn(BatchInput, usize) -> Result<Vec<f32>, TrainError>,
-) -> Result<Vec<f32>, TrainError> {
-    let BatchInput::Values(values) = input else {
-        return compute(input.clone(), 0); // which says what is wrong
-    };
-    let mut features = Vec::new();
-    for images in values.chunks(row_width * scale * VALUES_AT_ONCE.div_ceil(row_width)) {
-        features.extend(compute(
-            BatchInput::Values(images.to_vec()),
-            images.len() / row_width,
-        )?);
-    }
-    Ok(features)
 }

@@ -15,8 +15,8 @@ use super::encoder::{EncoderLayer, EncoderNorm, published_name};
 use crate::device::is_cpu;
 use crate::error::TrainError;
 use crate::kernels::dropout;
-use crate::networks::net::{Net, NetInput, Pass};
-use crate::numbers::shapes::{check_length, width};
+use crate::networks::net::{Net, NetInput, Pass, tokens_of};
+use crate::numbers::shapes::width;
 
 /// On a GPU, texts are padded to a multiple of this length, because each new length may need other
 /// kernels.
@@ -91,11 +91,8 @@ impl NetInput for Tokens {
         rows: usize,
         shape: &InputShape,
     ) -> Result<Tokens, String> {
-        let BatchInput::Tokens(tokens) = input else {
-            return Err("it has numbers, but the model reads tokens".to_owned());
-        };
         let context = width(shape);
-        check_length("input", tokens.len(), rows, context)?;
+        let tokens = tokens_of(input, rows, context)?;
         let texts = tokens.chunks_exact(context);
         let step = if is_cpu(device) { 1 } else { GPU_LENGTH_STEP };
         let longest = texts

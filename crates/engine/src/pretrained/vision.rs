@@ -4,7 +4,6 @@
 //! Sources: Dosovitskiy et al. 2020, <https://arxiv.org/abs/2010.11929>; Oquab et al. 2023,
 //! <https://arxiv.org/abs/2304.07193>.
 
-use bonfire_spec::BatchInput;
 use bonfire_spec::network::{Encoder, Family, ImageEmbeddings};
 use burn::module::{Initializer, Module, Param};
 use burn::nn::{Dropout, DropoutConfig, Linear, LinearConfig};
@@ -12,8 +11,7 @@ use burn::tensor::{Device, FloatDType, Tensor, TensorData};
 
 use super::Body;
 use super::encoder::{EncoderLayer, EncoderNorm, published_name};
-use super::resnet::{Images, features_of_images};
-use crate::error::TrainError;
+use super::resnet::Images;
 use crate::kernels::{dropout, linear};
 use crate::networks::net::{Net, Pass};
 
@@ -136,14 +134,5 @@ impl Body for ImageEncoder {
             "patches.weight" => vec![self.patch, self.patch, 3, shape[1]],
             _ => shape,
         }
-    }
-
-    fn features(
-        input: &BatchInput,
-        row_width: usize,
-        scale: usize,
-        compute: &dyn Fn(BatchInput, usize) -> Result<Vec<f32>, TrainError>,
-    ) -> Result<Vec<f32>, TrainError> {
-        features_of_images(input, row_width, scale, compute)
     }
 }

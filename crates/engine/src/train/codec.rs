@@ -204,7 +204,10 @@ pub(crate) fn read_optimizer(
         let Some(info) = found.remove(&name) else {
             return Err(SavedError::Missing { part, name });
         };
-        check_shape(part, name, (info.dtype, &info.shape), (dtype, shape))?;
+        let actual = (info.dtype, &info.shape[..]);
+        if actual != (dtype, shape) {
+            return Err(SavedError::shape(part, &name, actual, (dtype, shape)));
+        }
         Ok(info.data_offsets.0)
     };
 
@@ -255,28 +258,7 @@ fn read_header(file: &mut dyn io::Read) -> io::Result<Metadata> {
 }
 
 pub(crate) fn unreadable_optimizer(problem: impl ToString) -> SavedError {
-    SavedError::Format {
-        part: OPTIMIZER,
-        problem: problem.to_string(),
-    }
-}
-
-fn check_shape(
-    part: &'static str,
-    name: String,
-    found: (Dtype, &[usize]),
-    expected: (Dtype, &[usize]),
-) -> Result<(), SavedError> {
-    if found == expected {
-        return Ok(());
-    }
-    let [found, expected] = [found, expected].map(|(dtype, shape)| format!("{dtype:?} {shape:?}"));
-    Err(SavedError::Shape {
-        part,
-        name,
-        found,
-        expected,
-    })
+    SavedError::format(OPTIMIZER, problem)
 }
 
 /// The only tensor in the file of an optimiser if the trial uses local updates.
@@ -323,11 +305,7 @@ pub(crate) struct TensorFileReader<'a> {
 
 impl<'a> TensorFileReader<'a> {
     pub fn open(part: &'static str, bytes: &'a [u8]) -> Result<TensorFileReader<'a>, SavedError> {
-        let file = SafeTensors::deserialize(bytes).map_err(|error| SavedError::Format {
-            part,
-            problem: error.to_string(),
-        })?;
-        let tensors = file.tensors().into_iter().collect();
+        let tensors = open(part, bytes)?.tensors().into_iter().collect();
         Ok(TensorFileReader { part, tensors })
     }
 
@@ -343,12 +321,13 @@ impl<'a> TensorFileReader<'a> {
         dtype: Dtype,
         shape: &[usize],
     ) -> Result<&'a [u8], SavedError> {
-        let part = self.part;
-        let name = name.to_owned();
-        let Some(tensor) = self.tensors.remove(&name) else {
-            return Err(SavedError::Missing { part, name });
+        let Some(tensor) = self.tensors.remove(name) else {
+            return Err(SavedError::missing(self.part, name));
         };
-        check_shape(part, name, (tensor.dtype(), tensor.shape()), (dtype, shape))?;
+        let found = (tensor.dtype(), tensor.shape());
+        if found != (dtype, shape) {
+            return Err(SavedError::shape(self.part, name, found, (dtype, shape)));
+        }
         Ok(tensor.data())
     }
 
@@ -361,4 +340,8 @@ impl<'a> TensorFileReader<'a> {
             None => Ok(()),
         }
     }
+}
+
+pub(crate) fn open<'a>(part: &'static str, bytes: &'a [u8]) -> Result<SafeTensors<'a>, SavedError> {
+    SafeTensors::deserialize(bytes).map_err(|error| SavedError::format(part, error))
 }

@@ -102,13 +102,7 @@ impl<N: Net> ModelStep<N> {
         net: N,
         layout: Layout,
     ) -> Result<ModelStep<N>, TrainError> {
-        let half_format =
-            half::format(config.spec.train.precision, &device).map_err(|problem| {
-                TrainError::Unsupported {
-                    model: config.spec.model.kind(),
-                    problem,
-                }
-            })?;
+        let half_format = config.half_format(&device)?;
         Ok(ModelStep {
             spec: config.spec.clone(),
             total_steps: config.total_steps,
@@ -421,11 +415,7 @@ impl<N: Net> ModelStep<N> {
         rows_max: usize,
     ) -> Result<Tensor<2>, TrainError> {
         let width = crate::numbers::shapes::width(&self.input);
-        let length = match input {
-            BatchInput::Values(values) => values.len(),
-            BatchInput::Tokens(tokens) => tokens.len(),
-        };
-        crate::numbers::shapes::check_length("input", length, rows, width)
+        crate::numbers::shapes::check_input_length(input, rows, width)
             .map_err(batch_error(rows))?;
         let parts = (0..rows).step_by(rows_max).map(|start| {
             let count = rows_max.min(rows - start);

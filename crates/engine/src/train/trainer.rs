@@ -10,7 +10,9 @@ use bonfire_collective::{Part, ReduceError, Sums};
 use bonfire_spec::dataset::{Encoding, InputShape, OutputShape};
 use bonfire_spec::spec::{DeviceSpec, Spec};
 use bonfire_spec::{Batch, BatchInput};
+use burn::tensor::{Device, FloatDType};
 
+use crate::device::half;
 use crate::error::TrainError;
 use crate::metrics::MetricName;
 use crate::metrics::model_info::ModelInfo;
@@ -30,6 +32,19 @@ pub struct TrainerConfig<'a> {
     pub device: DeviceSpec,
     /// The published weights, if each step runs the body of a pretrained model. Otherwise empty.
     pub pretrained: bytes::Bytes,
+}
+
+impl TrainerConfig<'_> {
+    /// The error for a model that cannot be built.
+    pub(crate) fn refuse(&self, problem: String) -> TrainError {
+        let model = self.spec.model.kind();
+        TrainError::Unsupported { model, problem }
+    }
+
+    /// The format of `train.precision` on this device, or `None` for f32.
+    pub(crate) fn half_format(&self, device: &Device) -> Result<Option<FloatDType>, TrainError> {
+        half::format(self.spec.train.precision, device).map_err(|problem| self.refuse(problem))
+    }
 }
 
 /// A trainer of any model. What all trainers can do is reached through `Deref`.

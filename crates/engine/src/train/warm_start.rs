@@ -37,10 +37,7 @@ fn merge(
     source: &[u8],
     inputs: Option<&[Option<usize>]>,
 ) -> Result<Vec<u8>, SavedError> {
-    let invalid = |error: safetensors::SafeTensorError| SavedError::Format {
-        part: PART,
-        problem: error.to_string(),
-    };
+    let invalid = |error: safetensors::SafeTensorError| SavedError::format(PART, error);
     let fresh = SafeTensors::deserialize(fresh).map_err(invalid)?;
     let source = SafeTensors::deserialize(source).map_err(invalid)?;
     if let Some((name, _)) = source.iter().find(|(name, _)| fresh.tensor(name).is_err()) {
@@ -61,10 +58,7 @@ fn merge(
             }
             // The body of a pretrained model has come from its network.
             Err(_) if name.starts_with(BODY) => tensor.data().to_vec(),
-            Err(_) => {
-                let name = name.to_owned();
-                return Err(SavedError::Missing { part: PART, name });
-            }
+            Err(_) => return Err(SavedError::missing(PART, name)),
         };
         merged.push((name, tensor.shape().to_vec(), values));
     }
@@ -88,12 +82,8 @@ fn grow(
     shape: &[usize],
     rows: Option<&[Option<usize>]>,
 ) -> Result<Vec<u8>, SavedError> {
-    let mismatch = || SavedError::Shape {
-        part: PART,
-        name: name.to_owned(),
-        found: format!("{:?} {:?}", old.dtype(), old.shape()),
-        expected: format!("F32 {shape:?}"),
-    };
+    let mismatch =
+        || SavedError::shape(PART, name, (old.dtype(), old.shape()), (Dtype::F32, shape));
     let ((old_columns, old_rows), (columns, new_rows)) = old
         .shape()
         .split_last()

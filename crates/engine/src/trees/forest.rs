@@ -62,54 +62,31 @@ impl Forest {
     /// A safetensors file. The nodes of all trees follow each other, and so do the values of all
     /// codes.
     pub fn encode(&self) -> io::Result<Vec<u8>> {
-        fn bytes(words: impl Iterator<Item = u32>) -> Vec<u8> {
-            let mut bytes = Vec::new();
-            words.for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
-            bytes
+        fn reals(name: &str, values: impl Iterator<Item = f32>) -> (&str, Dtype, Vec<u8>) {
+            let bytes: Vec<_> = values.map(f32::to_le_bytes).collect();
+            (name, Dtype::F32, bytes.into_flattened())
+        }
+        fn words(name: &str, values: impl Iterator<Item = u32>) -> (&str, Dtype, Vec<u8>) {
+            let bytes: Vec<_> = values.map(u32::to_le_bytes).collect();
+            (name, Dtype::U32, bytes.into_flattened())
         }
         let codes = || self.codes.iter();
         let trees = || self.trees.iter();
         let nodes = || trees().flat_map(|tree| tree.nodes.iter());
-        let real = Dtype::F32;
-        let whole = Dtype::U32;
+        let code_values = codes().flat_map(|code| &code.values);
         let mut vectors = vec![
-            ("base", real, bytes(self.base.iter().map(|x| x.to_bits()))),
-            (
+            reals("base", self.base.iter().copied()),
+            words(
                 "codes.first_input",
-                whole,
-                bytes(codes().map(|code| code.first_input as u32)),
+                codes().map(|code| code.first_input as u32),
             ),
-            (
-                "codes.length",
-                whole,
-                bytes(codes().map(|code| code.values.len() as u32)),
-            ),
-            (
-                "codes.values",
-                real,
-                bytes(codes().flat_map(|code| &code.values).map(|x| x.to_bits())),
-            ),
-            (
-                "trees.output",
-                whole,
-                bytes(trees().map(|tree| tree.output as u32)),
-            ),
-            (
-                "trees.length",
-                whole,
-                bytes(trees().map(|tree| tree.nodes.len() as u32)),
-            ),
-            (
-                "nodes.feature",
-                whole,
-                bytes(nodes().map(|node| node.feature)),
-            ),
-            (
-                "nodes.value",
-                real,
-                bytes(nodes().map(|node| node.value.to_bits())),
-            ),
-            ("nodes.left", whole, bytes(nodes().map(|node| node.left))),
+            words("codes.length", codes().map(|code| code.values.len() as u32)),
+            reals("codes.values", code_values.copied()),
+            words("trees.output", trees().map(|tree| tree.output as u32)),
+            words("trees.length", trees().map(|tree| tree.nodes.len() as u32)),
+            words("nodes.feature", nodes().map(|node| node.feature)),
+            reals("nodes.value", nodes().map(|node| node.value)),
+            words("nodes.left", nodes().map(|node| node.left)),
             (
                 "nodes.missing_goes_left",
                 Dtype::BOOL,
@@ -127,11 +104,7 @@ impl Forest {
             let counts = nodes().map(|node| node.category_count);
             vectors.push(("nodes.category_count", Dtype::U8, counts.collect()));
             let categories = trees().flat_map(|tree| tree.categories.iter());
-            vectors.push((
-                "nodes.categories",
-                real,
-                bytes(categories.map(|x| x.to_bits())),
-            ));
+            vectors.push(reals("nodes.categories", categories.copied()));
         }
 
         file(&vectors)
@@ -259,10 +232,8 @@ pub(super) fn file(vectors: &[(&str, Dtype, Vec<u8>)]) -> io::Result<Vec<u8>> {
     let mut views = Vec::new();
     for (name, dtype, bytes) in vectors {
         let shape = vec![bytes.len() * 8 / dtype.bitsize()];
-        views.push((
-            *name,
-            TensorView::new(*dtype, shape, bytes).map_err(io::Error::other)?,
-        ));
+        let view = TensorView::new(*dtype, shape, bytes).map_err(io::Error::other)?;
+        views.push((*name, view));
     }
     safetensors::serialize(views, None).map_err(io::Error::other)
 }

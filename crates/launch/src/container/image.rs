@@ -16,7 +16,7 @@ use bonfire_store::Lock;
 use serde_json::Value;
 
 use crate::container::runtime::Runtime;
-use crate::files::{blob_of, remove};
+use crate::files::{blob_of, paths_in, remove};
 
 /// Maximum number of converted images. The least recently used ones are deleted.
 const IMAGES_MAX: usize = 5;
@@ -271,9 +271,7 @@ impl Images<'_> {
 
     /// A running container keeps its file open, so deleting it does no harm.
     fn delete_oldest(&self) {
-        let entries = fs::read_dir(&self.folder).into_iter().flatten().flatten();
-        let paths = entries.map(|entry| entry.path());
-        let mut images: Vec<PathBuf> = paths
+        let mut images: Vec<PathBuf> = paths_in(&self.folder)
             .filter(|path| path.extension().is_some_and(|e| e == "sif"))
             .collect();
         images.sort_by_cached_key(|path| {

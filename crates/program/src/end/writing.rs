@@ -18,6 +18,7 @@ const CHANGE_TIME: Duration = Duration::from_secs(4);
 
 /// Detects large writes of a program by comparing the total size of the program's files between
 /// scans.
+#[derive(Default)]
 pub(super) struct LargeWriteDetector {
     folders: Vec<PathBuf>,
     /// Whether the program's open files count, too. A user's folder is not scanned: it may be huge,
@@ -34,11 +35,7 @@ impl LargeWriteDetector {
     pub fn new(folders: Vec<PathBuf>) -> LargeWriteDetector {
         LargeWriteDetector {
             folders,
-            scans: VecDeque::new(),
-            next_scan: None,
-            has_compared: false,
-            follows_open_files: false,
-            last_write: None,
+            ..LargeWriteDetector::default()
         }
     }
 

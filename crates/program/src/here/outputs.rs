@@ -6,6 +6,7 @@ use std::{fs, io};
 
 use bonfire_domain::cluster::{check_artifact_name, list_names};
 use bonfire_domain::model::outputs::UNCOPIED_OUTPUTS;
+use bonfire_launch::files::entries_in;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::spool::{RIVAL, Version, note_uncopied, stamp_of, versions_below};
 use ignore::gitignore::GitignoreBuilder;
@@ -249,11 +250,7 @@ fn uncopied_neighbours(work: &Path, copied: &BTreeSet<PathBuf>) -> Vec<String> {
         .filter(|parent| !parent.as_os_str().is_empty())
         .collect();
     let uncopied_in = |parent: &&Path| -> Vec<String> {
-        let entries = fs::read_dir(work.join(parent))
-            .into_iter()
-            .flatten()
-            .flatten();
-        entries
+        entries_in(&work.join(parent))
             .map(|entry| parent.join(entry.file_name()))
             .filter(|name| !copied.contains(name) && !parents.contains(name.as_path()))
             .filter(|name| !name.ends_with("__pycache__"))

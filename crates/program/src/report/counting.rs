@@ -7,7 +7,7 @@ use bonfire_domain::messages::order::FirstEpoch;
 pub const TRAINER_METRIC: &str = "samples_per_second";
 
 /// Detects whether a program numbers epochs from 0 or from 1, and converts epochs to count from 1.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct EpochNumbering {
     /// `None` before the first epoch.
     from_zero: Option<bool>,

@@ -127,6 +127,7 @@ pub struct CheckpointShard {
 }
 
 /// Follows a program's metrics file, and parses the new lines.
+#[derive(Default)]
 pub struct MetricsFile {
     path: PathBuf,
     /// How much of the file was read.
@@ -145,11 +146,7 @@ impl MetricsFile {
     pub fn new(path: PathBuf) -> MetricsFile {
         MetricsFile {
             path,
-            offset: 0,
-            partial: Vec::new(),
-            line_count: 0,
-            next_time: None,
-            objective: String::new(),
+            ..MetricsFile::default()
         }
     }
 

@@ -117,27 +117,7 @@ impl ReportReader<'_> {
     /// `epoch`: see [`ObjectiveValues::save`](super::objective_values::ObjectiveValues::save).
     pub fn add_checkpoint(&mut self, step: u64, epoch: Option<f64>) -> Option<f64> {
         let value = self.objective_values.save(step, epoch);
-        value.filter(|_| !self.is_cut_short(step))
-    }
-
-    /// See [`EvaluationBuffer::is_cut_short`].
-    pub fn is_cut_short(&self, step: u64) -> bool {
-        self.evaluations.is_cut_short(step)
-    }
-
-    /// See [`EvaluationBuffer::close`].
-    pub fn close_evaluation(&mut self) {
-        self.evaluations.close();
-    }
-
-    /// See [`EvaluationBuffer::interrupt`].
-    pub fn interrupt_evaluation(&mut self) {
-        self.evaluations.interrupt();
-    }
-
-    /// See [`EvaluationBuffer::release_up_to`].
-    pub fn release_values_up_to(&mut self, step: u64) {
-        self.evaluations.release_up_to(step);
+        value.filter(|_| !self.evaluations.is_cut_short(step))
     }
 
     /// Reports the values that are due. Values after `last_counted_step` wait, because no

@@ -29,6 +29,7 @@ before, values and checkpoints are one epoch apart: print a line after each vali
 
 /// Finds metrics in a program's output with the spec's patterns, and appends the matches to the
 /// metrics file.
+#[derive(Default)]
 pub struct PrintedMetricsRecorder {
     pub hook: Option<PythonHook>,
     metrics: PrintedMetrics,
@@ -56,16 +57,11 @@ impl PrintedMetricsRecorder {
         objective: &str,
     ) -> PrintedMetricsRecorder {
         PrintedMetricsRecorder {
-            hook: None,
             metrics,
-            position: Map::new(),
             objective: objective.to_owned(),
-            summary: SummaryDetector::default(),
-            bars: ProgressBarTracker::default(),
-            has_bar_of_zero: false,
             counting: EpochNumbering::new(first_epoch),
             headings: (first_epoch == FirstEpoch::Unknown).then(Vec::new),
-            time: Duration::ZERO,
+            ..PrintedMetricsRecorder::default()
         }
     }
 

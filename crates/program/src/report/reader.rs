@@ -33,7 +33,7 @@ pub struct ReportReader<'a> {
     pub(super) reported: ReportedMetrics,
     pub(super) position: ReportedPosition,
     pub(super) objective_values: ObjectiveValues,
-    pub(super) evaluations: EvaluationBuffer,
+    pub evaluations: EvaluationBuffer,
     pub(super) latest_epoch: objective::LatestEpoch,
     pub(super) is_at_rung: bool,
     pub(super) is_after_rung: bool,

@@ -86,7 +86,7 @@ impl<'a> CheckpointSaver<'a> {
             return;
         };
         self.note_save(reports.current_position());
-        reports.close_evaluation();
+        reports.evaluations.close();
         reports.report_values(self.lag.last_counted_step());
         self.trial.outbox.flush();
         if let Err(error) = self.save(path, line, reports) {

@@ -89,15 +89,21 @@ pub enum ProgramExitKind {
     Failed,
 }
 
-/// A message from the [`CheckpointWatcher`] or the hook to the watcher's thread.
-enum WatcherEvent {
+/// A message to the watcher's thread. Times are counted from 1970.
+pub enum WatcherEvent {
     Evaluated(ReportedEvaluation),
+    /// The program has printed a new epoch or step.
     Heading(Duration),
+    /// The program's epochs have begun again.
     NewTraining(Duration),
+    /// Everything that the program had reported by this time has been sent.
     Read(Duration),
     HookRecord(HookRecord),
+    /// A pattern may have read a value that belongs to other weights, or to none.
     Misread,
+    /// There is an order to end the program.
     Hurried,
+    /// Must be sent before the program gets a signal.
     Signalled,
     Ended(ProgramExitKind),
 }
@@ -224,40 +230,6 @@ impl CheckpointWatcher {
         })
     }
 
-    pub fn add_evaluation(&self, evaluation: ReportedEvaluation) {
-        self.send(WatcherEvent::Evaluated(evaluation));
-    }
-
-    /// The program has printed a new epoch or step. `time`: counted from 1970.
-    pub fn add_heading(&self, time: Duration) {
-        self.send(WatcherEvent::Heading(time));
-    }
-
-    /// The program's epochs have begun again.
-    pub fn begin_training(&self, time: Duration) {
-        self.send(WatcherEvent::NewTraining(time));
-    }
-
-    /// Notes that everything that the program had reported by `time` has been added.
-    pub fn set_read(&self, time: Duration) {
-        self.send(WatcherEvent::Read(time));
-    }
-
-    /// Notes that a pattern may have read a value that belongs to other weights, or to none.
-    pub fn doubt_values(&self) {
-        self.send(WatcherEvent::Misread);
-    }
-
-    /// Notes that there is an order to end the program.
-    pub fn hurry(&self) {
-        self.send(WatcherEvent::Hurried);
-    }
-
-    /// Must be called before the program gets a signal.
-    pub fn interrupt(&self) {
-        self.send(WatcherEvent::Signalled);
-    }
-
     pub fn activity(&self) -> CheckpointActivity {
         *self.activity.lock()
     }
@@ -272,7 +244,7 @@ impl CheckpointWatcher {
         self.found.iter().collect()
     }
 
-    fn send(&self, event: WatcherEvent) {
+    pub fn send(&self, event: WatcherEvent) {
         self.hook.iter().for_each(PythonHook::catch_up);
         // Fails only if the thread has panicked, which the log shows.
         let _ = self.events.send(event);

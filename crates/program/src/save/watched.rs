@@ -12,7 +12,7 @@ use super::saver::CheckpointSaver;
 use super::shards::delete;
 use super::watch::{
     CheckpointActivity, CheckpointWatcher, CompleteCheckpointCopy, PairedPosition, ProgramExitKind,
-    ReportedEvaluation,
+    ReportedEvaluation, WatcherEvent,
 };
 use crate::report::hook::{PythonHook, now};
 use crate::report::metrics::{MetricsLine, ProgramNote};
@@ -85,10 +85,10 @@ impl CheckpointSaver<'_> {
         self.watched.as_ref()?.hook()
     }
 
-    /// See [`CheckpointWatcher::set_read`].
+    /// See [`WatcherEvent::Read`].
     pub fn set_read(&self, time: Duration) {
         if let Some(watched) = &self.watched {
-            watched.watcher.set_read(time);
+            watched.watcher.send(WatcherEvent::Read(time));
         }
     }
 
@@ -97,9 +97,8 @@ impl CheckpointSaver<'_> {
         match &self.watched {
             // The last checkpoint of the earlier training may not be complete yet.
             Some(watched) => {
-                watched
-                    .watcher
-                    .begin_training(time_of(line, &self.metrics_path, watched.hook()))
+                let time = time_of(line, &self.metrics_path, watched.hook());
+                watched.watcher.send(WatcherEvent::NewTraining(time));
             }
             None => self.last_files.begin_training(),
         }
@@ -114,7 +113,7 @@ impl CheckpointSaver<'_> {
         match note {
             Some(ProgramNote::Summary(line)) => watched.has_summary = line.is_some(),
             Some(ProgramNote::Warning(topic, _)) if topic == BAR_VALUE => {
-                watched.watcher.doubt_values()
+                watched.watcher.send(WatcherEvent::Misread)
             }
             _ => {}
         }
@@ -167,9 +166,9 @@ impl CheckpointSaver<'_> {
             is_at_rung: reports.is_at_rung(),
             is_after_rung: reports.is_after_rung(),
         };
-        watched.watcher.add_evaluation(evaluation);
+        watched.watcher.send(WatcherEvent::Evaluated(evaluation));
         if std::mem::take(&mut watched.is_value_taken) && is_repeat {
-            watched.watcher.doubt_values();
+            watched.watcher.send(WatcherEvent::Misread);
             reports.warn("checkpoint-value", REPLACED_VALUE);
         }
     }
@@ -177,9 +176,8 @@ impl CheckpointSaver<'_> {
     /// Must be called after the program has printed a new epoch or step without any metric.
     fn note_heading(&self, line: &MetricsLine) {
         if let Some(watched) = &self.watched {
-            watched
-                .watcher
-                .add_heading(time_of(line, &self.metrics_path, watched.hook()));
+            let time = time_of(line, &self.metrics_path, watched.hook());
+            watched.watcher.send(WatcherEvent::Heading(time));
         }
     }
 
@@ -195,7 +193,7 @@ impl CheckpointSaver<'_> {
         if let Some(watched) = &mut self.watched
             && !std::mem::replace(&mut watched.is_signalled, true)
         {
-            watched.watcher.interrupt();
+            watched.watcher.send(WatcherEvent::Signalled);
         }
     }
 
@@ -208,11 +206,11 @@ impl CheckpointSaver<'_> {
         let watcher = &watched.watcher;
         if !watched.is_hurried && self.trial.requested_end().is_some() {
             watched.is_hurried = true;
-            watcher.hurry();
+            watcher.send(WatcherEvent::Hurried);
         }
 
         if watched.has_summary && exit.is_some() {
-            watcher.doubt_values();
+            watcher.send(WatcherEvent::Misread);
         }
 
         for found in exit.map_or_else(|| watcher.take(), |exit| watcher.finish(exit)) {
@@ -246,7 +244,7 @@ impl CheckpointSaver<'_> {
                 continue;
             };
 
-            let value = value.filter(|_| !reports.is_cut_short(at.step));
+            let value = value.filter(|_| !reports.evaluations.is_cut_short(at.step));
             if let (PairedPosition::At(evaluation), Some(_)) = (found.position, value) {
                 self.lag
                     .note_delay(found.start.saturating_sub(evaluation.time));
@@ -259,7 +257,7 @@ impl CheckpointSaver<'_> {
             }
 
             self.lag.add_checkpoint(at.step);
-            reports.release_values_up_to(at.step);
+            reports.evaluations.release_up_to(at.step);
             reports.report_values(self.lag.last_counted_step());
             self.checkpoint_count += 1;
             let time = match found.position {

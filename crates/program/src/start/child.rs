@@ -116,14 +116,14 @@ impl ChildProcess {
     pub fn is_stopped(&self) -> bool {
         self.container
             .as_ref()
-            .is_some_and(RunningContainer::is_stopped)
+            .is_some_and(|container| container.notes.is_stopped)
     }
 
     /// Whether somebody else has sent SIGTERM to the container, and so perhaps to the program.
     pub fn is_signalled(&self) -> bool {
         self.container
             .as_ref()
-            .is_some_and(RunningContainer::is_signalled)
+            .is_some_and(|container| container.notes.is_signalled)
     }
 
     /// The process id of the program, if the program is still running.
@@ -131,7 +131,7 @@ impl ChildProcess {
         let pid = self
             .container
             .as_ref()
-            .map_or(Some(self.pid), RunningContainer::program);
+            .map_or(Some(self.pid), |container| container.notes.program);
         pid.filter(|pid| self.remaining_processes().contains(pid))
     }
 

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
 use bonfire_domain::Digest;
-use bonfire_launch::files::remove;
+use bonfire_launch::files::{paths_in, remove};
 use bonfire_launch::variables::Variables;
 use bonfire_runtime::machine::pod;
 use bonfire_runtime::protocol::frames::LocalBlob;
@@ -218,17 +218,13 @@ fn add_to_path(variables: &mut Variables, venv: &Path) {
 /// Deletes the least recently used environments, except environments that are in use or being
 /// created.
 fn delete_oldest(parent: &Path) {
-    let entries = fs::read_dir(parent)
-        .into_iter()
-        .flatten()
-        .filter_map(Result::ok);
     let last_use = |folder: &PathBuf| {
         let ready = fs::metadata(folder.join("ready"));
         ready
             .and_then(|ready| ready.modified())
             .unwrap_or(SystemTime::UNIX_EPOCH)
     };
-    let mut folders: Vec<PathBuf> = entries.map(|e| e.path()).filter(|p| p.is_dir()).collect();
+    let mut folders: Vec<PathBuf> = paths_in(parent).filter(|p| p.is_dir()).collect();
     folders.sort_by_key(last_use);
     let excess = folders.len().saturating_sub(ENVIRONMENTS_MAX - 1);
     for folder in &folders[..excess] {

@@ -180,15 +180,10 @@ fn is_elastic(trial: &Trial<'_>) -> bool {
 /// worker.
 fn only_member() -> MemberInfo {
     MemberInfo {
-        id: 0,
         members: 1,
-        local_rank: 0,
         local_members: 1,
-        machine: 0,
         machines: 1,
-        host: String::new(),
-        ports: None,
-        encrypts: false,
+        ..MemberInfo::default()
     }
 }
 

@@ -123,7 +123,7 @@ impl RunningProgram<'_> {
         self.team.iter().for_each(TeamMembership::announce_signal);
         // At a rung, the signal only comes after the evaluation.
         if self.trial.requested_end().is_some() {
-            self.reports.interrupt_evaluation();
+            self.reports.evaluations.interrupt();
         }
     }
 

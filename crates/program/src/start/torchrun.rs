@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use bonfire_launch::ports::bracketed;
+
 /// What torchrun must know about the workers of an attempt: the node count, this node's rank, and
 /// the master's address.
 pub struct TorchrunNodes {
@@ -27,15 +29,10 @@ impl TorchrunNodes {
 /// torchrun takes the default of each option from a variable `PET_OPTION`. All programs get these
 /// variables, since a script may start torchrun, too.
 pub fn defaults(nodes: &TorchrunNodes) -> [(&'static str, String); 4] {
-    let host = if nodes.host.contains(':') {
-        format!("[{}]", nodes.host)
-    } else {
-        nodes.host.clone()
-    };
     [
         ("PET_NNODES", nodes.count.to_string()),
         ("PET_NODE_RANK", nodes.rank.to_string()),
-        ("PET_MASTER_ADDR", host),
+        ("PET_MASTER_ADDR", bracketed(&nodes.host)),
         ("PET_MASTER_PORT", nodes.port.to_string()),
     ]
 }

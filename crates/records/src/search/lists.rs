@@ -124,8 +124,7 @@ pub fn experiment_rows(connection: &Connection) -> Result<Vec<ExperimentRow>, Ru
                count(nullif(r.status = 'FAILED', 0)), max(r.started) \
                FROM experiments e LEFT JOIN runs r ON r.experiment = e.id AND r.stage = 'active' \
                WHERE e.stage = 'active' GROUP BY e.id ORDER BY coalesce(max(r.started), e.created) DESC, e.id";
-    let mut statement = connection.prepare_cached(sql)?;
-    let rows = statement.query_map([], |row| {
+    let rows = read::query_all(connection, sql, [], |row| {
         Ok(ExperimentRow {
             id: row.get::<_, i64>(0)?.to_string(),
             name: row.get(1)?,
@@ -135,7 +134,7 @@ pub fn experiment_rows(connection: &Connection) -> Result<Vec<ExperimentRow>, Ru
             newest: row.get(5)?,
         })
     })?;
-    Ok(rows.collect::<Result<_, _>>()?)
+    Ok(rows)
 }
 
 /// The sorted keys that the runs of an experiment have.
@@ -155,10 +154,7 @@ pub fn keys(connection: &Connection, experiment: i64) -> Result<Keys, RunsError>
             "SELECT DISTINCT o.key FROM runs e JOIN {table} o ON o.owner = e.number \
              WHERE e.experiment = ?1 AND e.stage = 'active' ORDER BY 1"
         );
-        let mut statement = connection.prepare_cached(&sql)?;
-        statement
-            .query_map([experiment], |row| row.get(0))?
-            .collect()
+        read::query_all(connection, &sql, [experiment], |row| row.get(0))
     };
     Ok(Keys {
         metrics: keys_of("metrics")?,

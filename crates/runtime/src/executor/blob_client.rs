@@ -25,11 +25,8 @@ impl BlobSocket {
     ) -> io::Result<()> {
         let mut stream = self.send(BlobRequest::Read { blob, range })?;
         let bytes = read_response(&mut stream, &|_| Ok(()))?;
-        if io::copy(&mut stream.take(bytes), to)? == bytes {
-            Ok(())
-        } else {
-            Err(io::ErrorKind::UnexpectedEof.into())
-        }
+        let copied = io::copy(&mut stream.take(bytes), to)?;
+        (copied == bytes).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
     /// Begins the upload of a blob.

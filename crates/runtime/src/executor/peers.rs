@@ -37,11 +37,7 @@ pub fn listen(
     let bound = listener.and_then(|listener| Ok((listener.0.local_addr()?.port(), listener)));
     let (port, listener) =
         bound.map_err(|e: io::Error| failed(Failure::Io, format!("cannot open a port: {e}")))?;
-    let host = if member.host.contains(':') {
-        format!("[{}]", member.host)
-    } else {
-        member.host.clone()
-    };
+    let host = ports::bracketed(&member.host);
     trial.outbox.send(&ExecutorMessage::Listening {
         address: format!("{host}:{port} {key}"),
     });

@@ -1,14 +1,12 @@
 //! Reads the clocks.
 
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, UNIX_EPOCH};
 
 use bonfire_domain::{Now, WallMs};
 
 /// Wall-clock time.
 pub fn wall() -> WallMs {
-    let elapsed = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
+    let elapsed = UNIX_EPOCH.elapsed().unwrap_or_default();
     WallMs(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
 }
 

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use bonfire_domain::model::allocation::{POD_CPUS, POD_MEMORY, POD_SHM};
+use bonfire_launch::files::entries_in;
 
 /// A file in shared memory with the names that must stay there, each followed by a zero byte.
 const PINNED: &str = ".bonfire-pinned";
@@ -41,9 +42,8 @@ pub fn removable_names(folder: &Path) -> BTreeSet<OsString> {
         .split(|byte| *byte == 0)
         .map(OsStr::from_bytes)
         .collect();
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let names = entries.map(|entry| entry.file_name());
-    names
+    entries_in(folder)
+        .map(|entry| entry.file_name())
         .filter(|name| name != PINNED && !pinned.contains(name.as_os_str()))
         .collect()
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use bonfire_launch::files::entries_in;
+
 /// The hardware threads of one core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Core {
@@ -20,8 +22,7 @@ pub fn read(folder: &Path, allowed: &[usize], offset: usize) -> Vec<Core> {
     let mut nodes: BTreeMap<usize, BTreeMap<usize, Vec<usize>>> = BTreeMap::new();
     for thread in allowed {
         let folder = folder.join(format!("cpu{thread}"));
-        let mut entries = fs::read_dir(&folder).into_iter().flatten().flatten();
-        let node = entries.find_map(|entry| {
+        let node = entries_in(&folder).find_map(|entry| {
             entry
                 .file_name()
                 .to_str()?

@@ -8,6 +8,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use bonfire_launch::files::entries_in;
 use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, makedev, statx};
 
 /// The device and the inode.
@@ -41,10 +42,7 @@ pub fn bytes(path: &Path) -> Option<u64> {
 
 /// The files that a process has open for writing.
 pub fn by_process(pid: u32) -> BTreeSet<FileId> {
-    let open = fs::read_dir(format!("/proc/{pid}/fd"))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let open = entries_in(format!("/proc/{pid}/fd").as_ref());
     // The mode of such a link is that in which its file was opened.
     let written = open.filter(|link| link.metadata().is_ok_and(|link| link.mode() & 0o200 != 0));
     written.filter_map(|link| id(&link.path())).collect()

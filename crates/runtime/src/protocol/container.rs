@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::ExitStatus;
 
 use bonfire_launch::container::launcher_folder;
+use bonfire_launch::files::entries_in;
 
 use super::leftovers::marked;
 
@@ -95,7 +96,7 @@ pub fn processes(spool: &Path) -> Vec<u32> {
     let Some(inside) = inside.filter(|it| Some(it) != mounts(std::process::id()).as_ref()) else {
         return marked(spool);
     };
-    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let all = entries_in(Path::new("/proc"));
     let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     pids.filter(|pid| mounts(*pid).as_ref() == Some(&inside) && !is_launcher(*pid, spool))
         .collect()

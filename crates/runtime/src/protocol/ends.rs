@@ -21,3 +21,8 @@ pub fn before_uploads(end: &AttemptEnd) -> String {
         end => end.to_string(),
     }
 }
+
+/// For `map_err`: an I/O failure whose text begins with `context`.
+pub fn io_failure<E: std::fmt::Display>(context: &str) -> impl Fn(E) -> AttemptEnd {
+    move |error| failed(Failure::Io, format!("{context}: {error}"))
+}

@@ -173,7 +173,7 @@ impl LocalProgram {
 }
 
 /// Which of the attempt's members this one is. Ranks count from 0.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
     /// Its id. When the attempt starts, this is also its rank.
     pub id: u16,

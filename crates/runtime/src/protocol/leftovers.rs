@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use bonfire_launch::files::entries_in;
 use bonfire_launch::variables::METRICS;
 use nix::sys::signal::Signal;
 
@@ -15,9 +16,7 @@ const CHECKS_MAX: u32 = 500;
 /// The processes whose environment contains the path of a metrics file below `spool`.
 pub fn marked(spool: &Path) -> Vec<u32> {
     let prefix = [METRICS.as_bytes(), b"=", spool.as_os_str().as_bytes(), b"/"].concat();
-    let processes = fs::read_dir("/proc").into_iter().flatten();
-    let marked = processes.filter_map(|process| {
-        let process = process.ok()?;
+    let marked = entries_in(Path::new("/proc")).filter_map(|process| {
         let pid: u32 = process.file_name().to_str()?.parse().ok()?;
         let environment = fs::read(process.path().join("environ")).ok()?;
         let mut variables = environment.split(|byte| *byte == 0);

@@ -188,15 +188,17 @@ pub fn note_packed(folder: &Path, step: u64, manifest: BlobRef) {
         step,
         manifest,
     };
-    append(
-        &folder.with_file_name(PACKED),
-        &(serde_json::to_string(&checkpoint).unwrap_or_default() + "\n"),
-    );
+    append_json(&folder.with_file_name(PACKED), &checkpoint);
 }
 
 /// What [`note_packed`] has noted.
 pub fn packed_checkpoints(spool: &Path) -> Vec<PackedCheckpoint> {
     json_lines(&spool.join(PACKED))
+}
+
+fn append_json(path: &Path, value: &impl Serialize) {
+    let json = serde_json::to_string(value).unwrap_or_default();
+    append(path, &(json + "\n"));
 }
 
 fn json_lines<T: DeserializeOwned>(path: &Path) -> Vec<T> {
@@ -231,8 +233,7 @@ pub fn note_saved(spool: &Path, paths: &[PathBuf], step: Option<u64>) {
             versions.push((name.into_owned(), bytes, changed));
         }
     }
-    let line = serde_json::to_string(&SavedFiles { step, versions }).unwrap_or_default();
-    append(&spool.join(SAVED), &(line + "\n"));
+    append_json(&spool.join(SAVED), &SavedFiles { step, versions });
 }
 
 /// What [`note_saved`] has noted, in that order.
@@ -242,10 +243,7 @@ pub fn saved_files(spool: &Path) -> Vec<SavedFiles> {
 
 /// Notes the last files of a training, which no checkpoint of another training replaces.
 pub fn note_final(spool: &Path, versions: &[Version]) {
-    append(
-        &spool.join(FINAL),
-        &(serde_json::to_string(versions).unwrap_or_default() + "\n"),
-    );
+    append_json(&spool.join(FINAL), &versions);
 }
 
 /// What [`note_final`] has noted.
@@ -258,10 +256,7 @@ pub fn final_versions(spool: &Path) -> BTreeSet<Version> {
 
 /// Notes files that lie beside the outputs of a program in place, but are no outputs.
 pub fn note_uncopied(spool: &Path, names: &[String]) {
-    append(
-        &spool.join(UNCOPIED),
-        &(serde_json::to_string(names).unwrap_or_default() + "\n"),
-    );
+    append_json(&spool.join(UNCOPIED), &names);
 }
 
 /// What [`note_uncopied`] has noted.

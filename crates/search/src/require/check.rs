@@ -1,5 +1,7 @@
 //! Checks that the names and types of an expression fit a space.
 
+use itertools::Itertools;
+
 use super::parse::{ExpressionNode, Kind, Order};
 use super::{RequireError, RequireProblem};
 use crate::{Parameter, Range, Space, Value};
@@ -29,11 +31,7 @@ pub(super) fn check(root: &ExpressionNode, space: &Space) -> Result<(), Vec<Requ
         checker.fail(root, RequireProblem::Constant);
     }
     checker.errors.sort_by_key(|error| error.at);
-    if checker.errors.is_empty() {
-        Ok(())
-    } else {
-        Err(checker.errors)
-    }
+    checker.errors.is_empty().ok_or(checker.errors)
 }
 
 struct Checker<'a> {
@@ -130,11 +128,9 @@ impl Checker<'_> {
             }
         }
         if a != b && a != Type::Mixed && b != Type::Mixed {
-            let left_text = describe(left, a);
-            let right_text = describe(right, b);
             let problem = RequireProblem::NeverEqual {
-                left: left_text,
-                right: right_text,
+                left: describe(left, a),
+                right: describe(right, b),
             };
             return self.fail(right, problem);
         }
@@ -149,11 +145,9 @@ impl Checker<'_> {
             && let Some(found) = self.parameter(name)
             && !found.range.contains(&Value::Text(text.clone()))
         {
-            let parameter = name.clone();
-            let text = text.clone();
             let problem = RequireProblem::NeverHas {
-                parameter,
-                value: text,
+                parameter: name.clone(),
+                value: text.clone(),
             };
             self.fail(value, problem);
         }
@@ -174,13 +168,8 @@ fn range_type(range: &Range) -> Type {
     let Some(values) = range.values() else {
         return Type::Number;
     };
-    let mut types = values.iter().map(value_type);
-    let first = types.next().unwrap_or(Type::Mixed);
-    if types.all(|other| other == first) {
-        first
-    } else {
-        Type::Mixed
-    }
+    let common = values.iter().map(value_type).all_equal_value();
+    common.unwrap_or(Type::Mixed)
 }
 
 fn describe(node: &ExpressionNode, found: Type) -> String {

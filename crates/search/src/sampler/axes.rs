@@ -191,13 +191,9 @@ impl Axes {
     pub(super) fn decode_rounded(
         &self,
         space: &Space,
-        mut coordinate: impl FnMut(usize) -> f64,
+        coordinate: impl FnMut(usize) -> f64,
     ) -> (Assignment, Vec<f64>) {
-        let mut rounded = vec![INACTIVE; self.len()];
-        let point = self.decode(space, |d| {
-            rounded[d] = coordinate(d);
-            rounded[d]
-        });
+        let (point, mut rounded) = self.decode_with_coordinates(space, coordinate);
         for (i, (axis, parameter)) in self.axes.iter().zip(space.parameters()).enumerate() {
             let value = match axis {
                 Axis::Continuous => point.get(&parameter.name),
@@ -208,6 +204,20 @@ impl Axes {
             }
         }
         (point, rounded)
+    }
+
+    /// Like [`Axes::decode`], and also returns the coordinates that were used.
+    pub(super) fn decode_with_coordinates(
+        &self,
+        space: &Space,
+        mut coordinate: impl FnMut(usize) -> f64,
+    ) -> (Assignment, Vec<f64>) {
+        let mut coordinates = vec![INACTIVE; self.len()];
+        let point = self.decode(space, |d| {
+            coordinates[d] = coordinate(d);
+            coordinates[d]
+        });
+        (point, coordinates)
     }
 
     /// The point for some coordinates. `coordinate(i)` is called in order, and only for active

@@ -312,13 +312,10 @@ impl<'a> Batch<'a> {
         let seed = sampler.seed;
         let given = Assignment::new();
         let point = |round| sobol::point(space, &given, seed, round, number);
-        let first = point(0);
-        if sampler.allowed.allows(&first) {
-            return first;
-        }
-        let mut others = (1..SCRAMBLINGS).map(point);
-        let allowed = others.find(|point| sampler.allowed.allows(point));
-        allowed.unwrap_or(first)
+        let allowed = (0..SCRAMBLINGS)
+            .map(point)
+            .find(|point| sampler.allowed.allows(point));
+        allowed.unwrap_or_else(|| point(0))
     }
 
     /// Finds a replacement for a point that was tried or is not allowed.

@@ -11,7 +11,7 @@
 
 use super::Context;
 use super::history::EvaluatedTrial;
-use super::multi_objective::{MultiObjective, ScoredTrial, least_crowded_first};
+use super::multi_objective::{MultiObjective, ScoredTrial, least_crowded};
 use crate::OBJECTIVES_MAX;
 use crate::volume::{Losses, volume};
 
@@ -36,7 +36,7 @@ pub(super) fn good<'a>(context: &Context<'a>, count: usize) -> (Vec<EvaluatedTri
         if front.len() <= room {
             good.extend(front);
         } else {
-            let front = least_crowded(front);
+            let front = least_crowded(front, CANDIDATES_MAX, |scored| scored.losses);
             let losses: Vec<Losses> = front.iter().map(|scored| scored.losses).collect();
             let chosen = most_dominating(&scaled(&losses), room);
             good.extend(chosen.into_iter().map(|i| front[i]));
@@ -48,17 +48,6 @@ pub(super) fn good<'a>(context: &Context<'a>, count: usize) -> (Vec<EvaluatedTri
     trials.extend(sorted.infeasible);
     weights.resize(trials.len(), 1.0);
     (trials, weights)
-}
-
-fn least_crowded(front: Vec<ScoredTrial<'_>>) -> Vec<ScoredTrial<'_>> {
-    if front.len() <= CANDIDATES_MAX {
-        return front;
-    }
-    let losses: Vec<Losses> = front.iter().map(|scored| scored.losses).collect();
-    let order = least_crowded_first(&losses)
-        .into_iter()
-        .take(CANDIDATES_MAX);
-    order.map(|i| front[i]).collect()
 }
 
 /// Scales each objective to the range from 0 to 1. It becomes 0 if all values are the same.

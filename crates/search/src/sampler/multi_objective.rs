@@ -15,12 +15,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::Context;
 use super::history::{EvaluatedTrial, History, SortKey};
+use super::{Context, evenly};
 use crate::front::{FrontScan, Ranks};
 use crate::volume::{Losses, losses};
 use crate::{Event, Goal};
-pub(super) use crowding::least_crowded_first;
+pub(super) use crowding::least_crowded;
+use crowding::least_crowded_first;
 
 /// Maximum number of trials that are used from the front of the complete ones: the least crowded
 /// ones.
@@ -56,6 +57,20 @@ pub(super) struct SortedTrials<'a> {
     pub(super) fronts: Vec<Vec<ScoredTrial<'a>>>,
     /// The infeasible trials, the smallest violation first.
     pub(super) infeasible: Vec<EvaluatedTrial<'a>>,
+}
+
+impl<'a> SortedTrials<'a> {
+    /// All trials from the best to the worst. Within a front, the least crowded come first.
+    pub(super) fn best_first(&self) -> Vec<EvaluatedTrial<'a>> {
+        let mut trials = Vec::new();
+        for front in &self.fronts {
+            let losses: Vec<Losses> = front.iter().map(|scored| scored.losses).collect();
+            let order = least_crowded_first(&losses).into_iter();
+            trials.extend(order.map(|i| front[i].trial));
+        }
+        trials.extend_from_slice(&self.infeasible);
+        trials
+    }
 }
 
 impl MultiObjective {
@@ -235,16 +250,9 @@ impl MultiObjective {
 
     /// The numbers of the trials on the front, or of the least crowded ones if the front is long.
     fn least_crowded(&self) -> Vec<u32> {
-        let count = self.front.len().min(THINNED_MAX);
-        let thinned: Vec<(Losses, u32)> = (0..count)
-            .map(|i| self.front[i * self.front.len() / count])
-            .collect();
-        if count <= FRONT_MAX {
-            return thinned.into_iter().map(|(_, number)| number).collect();
-        }
-        let losses: Vec<Losses> = thinned.iter().map(|(losses, _)| *losses).collect();
-        let order = least_crowded_first(&losses).into_iter().take(FRONT_MAX);
-        order.map(|i| thinned[i].1).collect()
+        let thinned = evenly(&self.front, THINNED_MAX);
+        let kept = least_crowded(thinned, FRONT_MAX, |(losses, _)| *losses);
+        kept.into_iter().map(|(_, number)| number).collect()
     }
 }
 

@@ -15,8 +15,8 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::Rng;
 
 use super::Context;
-use super::axes::{Axis, INACTIVE, is_inactive};
-use super::multi_objective::{MultiObjective, least_crowded_first};
+use super::axes::{Axis, is_inactive};
+use super::multi_objective::MultiObjective;
 use super::random::rng;
 use crate::Assignment;
 use crate::space::unit;
@@ -67,16 +67,12 @@ pub(super) fn suggest(
 
 /// The trials that can be parents, best first.
 fn parents<'a>(context: &Context<'a>) -> Vec<&'a [f64]> {
-    let sorted = MultiObjective::sorted(context, POPULATION);
-    let mut parents: Vec<&[f64]> = Vec::new();
-    for front in &sorted.fronts {
-        let losses: Vec<_> = front.iter().map(|scored| scored.losses).collect();
-        let order = least_crowded_first(&losses).into_iter();
-        parents.extend(order.map(|i| front[i].trial.point));
-    }
-    parents.extend(sorted.infeasible.iter().map(|trial| trial.point));
-    parents.truncate(POPULATION);
-    parents
+    let trials = MultiObjective::sorted(context, POPULATION).best_first();
+    trials
+        .iter()
+        .take(POPULATION)
+        .map(|trial| trial.point)
+        .collect()
 }
 
 /// Binary tournament: the smaller, and thus better, of two random indices.
@@ -94,8 +90,7 @@ fn child(
     let active = mother.iter().filter(|x| !is_inactive(**x)).count();
     let mutation_probability = 1.0 / active.max(1) as f64;
     let is_crossed = unit(rng.next_u64()) < CROSSOVER_PROBABILITY;
-    let mut coordinates = vec![INACTIVE; context.axes.len()];
-    let point = context.axes.decode(context.space, |d| {
+    context.axes.decode_with_coordinates(context.space, |d| {
         let axis = &context.axes.all()[d];
         let mut x = match (mother[d], father[d]) {
             (a, b) if is_inactive(a) && is_inactive(b) => axis.sample(unit(rng.next_u64())),
@@ -107,10 +102,8 @@ fn child(
         if unit(rng.next_u64()) < mutation_probability {
             x = mutate(axis, x, rng);
         }
-        coordinates[d] = x;
         x
-    });
-    (point, coordinates)
+    })
 }
 
 /// Simulated binary crossover: one of its two children, at random. For a category, the value of a

@@ -137,12 +137,9 @@ fn draw(
     rng: &mut ChaCha8Rng,
 ) -> (Assignment, Vec<f64>) {
     let kernel = good_density.select_kernel(unit(rng.next_u64()));
-    let mut coordinates = vec![INACTIVE; context.axes.len()];
-    let point = context.axes.decode(context.space, |d| {
-        coordinates[d] = good_density.draw(kernel, d, rng);
-        coordinates[d]
-    });
-    (point, coordinates)
+    context
+        .axes
+        .decode_with_coordinates(context.space, |d| good_density.draw(kernel, d, rng))
 }
 
 /// The trials that are not good: the newest ones, and the running ones, as if they had bad results

@@ -82,18 +82,15 @@ impl Median {
         match event {
             Event::Created { number, .. } => {
                 self.track_of(*number);
-                Verdict::Continue
             }
-            Event::Observed { number, at, value } => self.take_value(*number, *at, *value, budget),
-            Event::Ended { number, ending } => {
-                self.end(*number, *ending);
-                Verdict::Continue
+            Event::Observed { number, at, value } => {
+                return self.take_value(*number, *at, *value, budget);
             }
+            Event::Ended { number, ending } => self.end(*number, *ending),
             // `Scheduler::observe` replaces them by `Observed`.
-            Event::Violated { .. } | Event::ObservedAll { .. } | Event::Timed { .. } => {
-                Verdict::Continue
-            }
+            Event::Violated { .. } | Event::ObservedAll { .. } | Event::Timed { .. } => {}
         }
+        Verdict::Continue
     }
 
     fn track_of(&mut self, number: u32) -> Option<&mut Track> {

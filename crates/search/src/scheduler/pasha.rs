@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use itertools::{EitherOrBoth, merge_join_by};
 use serde::{Deserialize, Serialize};
 
 use super::Verdict;
@@ -209,26 +210,19 @@ impl Pasha {
 /// The distance between two learning curves at their last common units, if they cross at least
 /// twice. Then their order is taken for noise.
 fn noise_distance(a: &[(u64, f64)], b: &[(u64, f64)]) -> Option<f64> {
-    let mut i = 0;
-    let mut j = 0;
     let mut crossings = 0;
     let mut was_first_lower = None;
     let mut distance = None;
-    while let (Some((at, x)), Some((bt, y))) = (a.get(i), b.get(j)) {
-        match at.cmp(bt) {
-            std::cmp::Ordering::Less => i += 1,
-            std::cmp::Ordering::Greater => j += 1,
-            std::cmp::Ordering::Equal => {
-                if x != y {
-                    let is_first_lower = x < y;
-                    crossings += u32::from(was_first_lower == Some(!is_first_lower));
-                    was_first_lower = Some(is_first_lower);
-                }
-                distance = Some((x - y).abs());
-                i += 1;
-                j += 1;
-            }
+    for pair in merge_join_by(a, b, |a, b| a.0.cmp(&b.0)) {
+        let EitherOrBoth::Both((_, x), (_, y)) = pair else {
+            continue;
+        };
+        if x != y {
+            let is_first_lower = x < y;
+            crossings += u32::from(was_first_lower == Some(!is_first_lower));
+            was_first_lower = Some(is_first_lower);
         }
+        distance = Some((x - y).abs());
     }
     distance.filter(|distance| crossings >= 2 && distance.is_finite())
 }

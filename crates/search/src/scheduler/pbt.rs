@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use super::{Exploit, Promotion, RungPlan, SlotAction, Verdict};
@@ -94,14 +95,11 @@ impl Pbt {
             Event::Created { number, .. } => {
                 let first = PopulationMember::new(self.interval_end(0), None);
                 self.members.entry(*number).or_insert(first);
-                Verdict::Continue
             }
-            Event::Ended { number, ending } => {
-                self.end(*number, *ending);
-                Verdict::Continue
-            }
-            _ => Verdict::Continue,
+            Event::Ended { number, ending } => self.end(*number, *ending),
+            _ => {}
         }
+        Verdict::Continue
     }
 
     fn take_value(&mut self, number: u32, at: u64, rank: u64) -> Verdict {
@@ -258,15 +256,12 @@ impl Pbt {
 
     /// The members with a result, best first. Members with the same result are sorted by number.
     fn ranked(&self) -> Vec<(Score, u32)> {
-        let members = self
-            .members
+        self.members
             .iter()
-            .filter(|(_, m)| m.phase != Phase::Failed);
-        let mut ranked: Vec<(Score, u32)> = members
+            .filter(|(_, m)| m.phase != Phase::Failed)
             .filter_map(|(number, m)| Some((m.finished.or(m.inherited)?, *number)))
-            .collect();
-        ranked.sort_by_key(|(score, number)| (score.rank, *number));
-        ranked
+            .sorted_by_key(|(score, number)| (score.rank, *number))
+            .collect()
     }
 
     /// How many of the members count as the best, and how many as the worst: the quantile rounded

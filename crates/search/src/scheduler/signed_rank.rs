@@ -17,20 +17,17 @@ const EXACT_MAX: usize = 50;
 pub(super) fn p_greater(differences: &[f64]) -> f64 {
     let mut sorted: Vec<f64> = differences.to_vec();
     sorted.sort_by(|a, b| a.abs().total_cmp(&b.abs()));
-    let size = |i: usize| sorted[i].abs();
+
     // The ranks are doubled, so that shared ones are whole numbers.
     let mut ranks: Vec<usize> = Vec::with_capacity(sorted.len());
     let mut positive = 0;
     let mut first = 0;
-    while first < sorted.len() {
-        let mut end = first + 1;
-        while end < sorted.len() && size(end) == size(first) {
-            end += 1;
-        }
-        if size(first) > 0.0 {
+    for tied in sorted.chunk_by(|a, b| a.abs() == b.abs()) {
+        let end = first + tied.len();
+        if tied[0].abs() > 0.0 {
             let rank = first + 1 + end;
-            ranks.resize(ranks.len() + end - first, rank);
-            positive += rank * sorted[first..end].iter().filter(|d| **d > 0.0).count();
+            ranks.resize(ranks.len() + tied.len(), rank);
+            positive += rank * tied.iter().filter(|d| **d > 0.0).count();
         }
         first = end;
     }

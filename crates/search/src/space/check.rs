@@ -12,7 +12,6 @@ use crate::Value;
 /// All problems in the order of `parameters`, with cycles last. If there are too many parameters,
 /// only that is reported.
 pub(super) fn find_problems(parameters: &[Parameter]) -> Vec<SpaceError> {
-    let mut by_name: BTreeMap<&str, &Parameter> = BTreeMap::new();
     if let Some(parameter) = parameters.get(PARAMETERS_MAX) {
         let problem = SpaceProblem::TooManyParameters {
             max: PARAMETERS_MAX,
@@ -23,36 +22,30 @@ pub(super) fn find_problems(parameters: &[Parameter]) -> Vec<SpaceError> {
         }];
     }
 
+    let mut by_name: BTreeMap<&str, &Parameter> = BTreeMap::new();
+    for parameter in parameters {
+        by_name.entry(&parameter.name).or_insert(parameter);
+    }
+
     let mut errors = Vec::new();
+    let mut names = BTreeSet::new();
     for parameter in parameters {
         let mut problems = Vec::new();
         if parameter.name.is_empty() {
             problems.push(SpaceProblem::EmptyName);
         }
-        if by_name.contains_key(parameter.name.as_str()) {
+        if !names.insert(&parameter.name) {
             problems.push(SpaceProblem::DuplicateName);
-        } else {
-            by_name.insert(&parameter.name, parameter);
         }
         problems.extend(range_problems(&parameter.range));
-        errors.push((parameter, problems));
-    }
-
-    for (parameter, problems) in &mut errors {
         for condition in &parameter.when {
             problems.extend(condition_problems(condition, &by_name));
         }
+        errors.extend(problems.into_iter().map(|problem| SpaceError {
+            parameter: parameter.name.clone(),
+            problem,
+        }));
     }
-
-    let mut errors: Vec<SpaceError> = errors
-        .into_iter()
-        .flat_map(|(parameter, problems)| {
-            problems.into_iter().map(|problem| SpaceError {
-                parameter: parameter.name.clone(),
-                problem,
-            })
-        })
-        .collect();
     errors.extend(find_cycles(&by_name));
     errors
 }

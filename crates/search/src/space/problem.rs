@@ -80,19 +80,11 @@ pub enum SpaceProblem {
 }
 
 /// One end of a range.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "snake_case")]
 pub enum Bound {
     Min,
     Max,
-}
-
-impl std::fmt::Display for Bound {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Bound::Min => "min",
-            Bound::Max => "max",
-        })
-    }
 }
 
 fn describe_count(row: Option<usize>, found: usize) -> String {

@@ -118,10 +118,7 @@ impl Contents {
     ) -> Result<(), Error> {
         let failed = cannot_write(path);
         let json = serde_json::to_vec(self).unwrap_or_default();
-        let first = BlobRef {
-            digest: Digest::of(&json),
-            bytes: json.len() as u64,
-        };
+        let first = BlobRef::of(&json);
         begin_entry(to, first).map_err(&failed)?;
         to.write_all(&json).map_err(&failed)?;
         end_entry(to, first).map_err(&failed)?;

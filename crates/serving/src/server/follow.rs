@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::batches::{BatchLimits, ModelMetadata, ServedModel};
-use super::versions::{self, Candidate, VersionId, Versions};
+use super::versions::{Candidate, VersionId, Versions};
 use crate::model::{find_description, find_version, read_version, rollout};
 
 /// Time between two requests to the fleet.
@@ -130,7 +130,7 @@ impl Follower {
     }
 
     fn versions(&self) -> Versions {
-        versions::read(&self.versions)
+        self.versions.read().clone()
     }
 
     fn set(&self, versions: Versions) {

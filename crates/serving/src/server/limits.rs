@@ -19,6 +19,7 @@ const ID_BYTES_MAX: usize = 256;
 const ESCAPE_BYTES_MAX: usize = 6;
 
 /// A list of at most [`ROWS_MAX`] items. Parsing ends at the first item too many.
+#[derive(Default)]
 pub struct Limited<T>(pub Vec<T>);
 
 /// The id of a request. `None` if it has none, or one that is not a text.
@@ -72,21 +73,11 @@ pub fn check_rows(count: usize) -> Result<(), String> {
 /// # Errors
 /// The id is too long.
 pub fn check_id(id: &str) -> Result<(), String> {
-    if id.len() <= ID_BYTES_MAX {
-        Ok(())
-    } else {
-        Err(long_id())
-    }
+    (id.len() <= ID_BYTES_MAX).ok_or_else(long_id)
 }
 
 fn long_id() -> String {
     format!("the id is longer than {ID_BYTES_MAX} bytes; send a shorter one")
-}
-
-impl<T> Default for Limited<T> {
-    fn default() -> Limited<T> {
-        Limited(Vec::new())
-    }
 }
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Limited<T> {

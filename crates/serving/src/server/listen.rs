@@ -48,11 +48,7 @@ fn on_free_port(ip: IpAddr, ports: Option<PortRange>) -> io::Result<TcpListener>
 
 /// `HOST:PORT`, with brackets around an IPv6 address.
 pub fn host_and_port(host: &str, port: u16) -> String {
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
+    format!("{}:{port}", ports::bracketed(host))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use super::body::UNPACKING_MAX;
 use super::follow::Follower;
 use super::tls::Certificate;
 use super::traces::Traces;
-use super::versions::{self, Versions};
+use super::versions::Versions;
 use super::{Server, listen, random_hex};
 use crate::model::{Threshold, TrainedModel};
 
@@ -95,6 +95,7 @@ impl Listening {
         let takes_images = started.model.columns.encoded_images().is_some();
 
         drop(trained); // its weights have been copied
+        let first_model = Arc::clone(&started.model);
         let versions = Arc::new(RwLock::new(Versions::only(started)));
         // The address at which the coordinator reaches this server, if it belongs to a deployment.
         let host = settings
@@ -156,7 +157,7 @@ impl Listening {
             connection: fleet.connection,
             model,
             alias,
-            models: vec![versions::read(&versions).current.model],
+            models: vec![first_model],
             versions,
             limits: settings.limits,
             threshold: settings.threshold,

@@ -80,9 +80,7 @@ impl Traces {
         if parent.as_ref().is_some_and(|parent| !parent.is_sampled) {
             return;
         }
-        let ended = SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default();
+        let ended = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let code = if status.is_server_error() { 2 } else { 0 };
         let mut span = json!({
             "traceId": parent.as_ref().map_or_else(|| random_id(16), |parent| parent.trace.clone()),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::dataset::OutputShape;
 use bonfire_proto::bodies::{Counts, FailedRequest, Version};
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
 use super::Problem;
@@ -108,18 +108,14 @@ impl Candidate {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.comparison.lock()
-    }
-
     /// Returns the counts since the last call.
     pub fn take(&self) -> Counts {
-        std::mem::take(&mut self.lock())
+        std::mem::take(&mut self.comparison.lock())
     }
 
     /// Adds counts back that could not be reported.
     pub fn put_back(&self, unsent: &Counts) {
-        self.lock().add(unsent);
+        self.comparison.lock().add(unsent);
     }
 }
 
@@ -167,11 +163,6 @@ fn failed_request(problem: &Problem, rows: &[Map<String, Value>]) -> FailedReque
     });
     let row = serde_json::to_string(&named.or(rows.first())).unwrap_or_default();
     FailedRequest::new(&problem.text, &row)
-}
-
-/// The versions that are active now.
-pub fn read(versions: &RwLock<Versions>) -> Versions {
-    versions.read().clone()
 }
 
 impl Versions {
@@ -225,7 +216,7 @@ impl Versions {
             (Ok(old), Ok(new)) => {
                 let is_slower =
                     |time: Duration, other: Duration| time > 2 * other && time > other + DELAY_MIN;
-                let mut comparison = candidate.lock();
+                let mut comparison = candidate.comparison.lock();
                 comparison.requests += 1;
                 comparison.new_slower += u64::from(is_slower(new_time, old_time));
                 comparison.old_slower += u64::from(is_slower(old_time, new_time));
@@ -234,14 +225,14 @@ impl Versions {
             }
             (Ok(old), Err(problem)) => {
                 let example = failed_request(&problem, of_candidate);
-                let mut comparison = candidate.lock();
+                let mut comparison = candidate.comparison.lock();
                 comparison.requests += 1;
                 comparison.new_failed += 1;
                 comparison.example = Some(example);
                 Ok(old)
             }
             (Err(_), Ok(new)) if !candidate.is_shadow => {
-                let mut comparison = candidate.lock();
+                let mut comparison = candidate.comparison.lock();
                 comparison.requests += 1;
                 comparison.old_failed += 1;
                 Ok(new)

@@ -187,14 +187,12 @@ fn check_size(bytes: u64) -> Result<(), Error> {
 
 /// A file that another one names must be inside the folder of the network.
 fn check_name(name: &str) -> Result<(), Error> {
-    if hub::is_name(name) {
-        Ok(())
-    } else {
-        Err(Error::invalid(format!(
-            "it names {:?}, which is not a file in its folder",
-            text::cut(name, 100)
-        )))
-    }
+    hub::is_name(name).ok_or_else(|| {
+        let name = text::cut(name, 100);
+        Error::invalid(format!(
+            "it names {name:?}, which is not a file in its folder"
+        ))
+    })
 }
 
 fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Error> {

@@ -3,10 +3,11 @@
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::{Error, Reporter};
 use bonfire_data::TextFormat;
+use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::llama::TokenizerFile;
 
+use super::TOKENIZER;
 use super::source::{NetworkFile, Source, damaged};
-use super::{TOKENIZER, blob_of};
 
 /// `None` if the spec names no tokenizer.
 pub(super) async fn read(
@@ -27,7 +28,7 @@ pub(super) async fn read(
         snapshot.remember();
     }
 
-    let file = blob_of(&content);
+    let file = BlobRef::of(&content);
     let path = Some(path);
     Ok(Some((
         TokenizerFile { file, vocabulary },

@@ -59,10 +59,8 @@ impl Remote {
         let Some(reason) = change.or(objection) else {
             return Some(position);
         };
-        let source = self.display_name();
-        options
-            .reporter
-            .note(&format!("{source}: {reason}, so all rows are read again"));
+        let text = format!("{reason}, so all rows are read again");
+        self.note(&text, options.reporter);
         None
     }
 }

@@ -5,14 +5,13 @@ mod connect;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bonfire_client::Error;
 use rdkafka::consumer::Consumer;
 use rdkafka::error::KafkaError;
 use rdkafka::{Message, Offset, TopicPartitionList};
+use tokio_util::sync::CancellationToken;
 
 use self::connect::{Client, connect, is_temporary, partitions, refused};
 use super::messages::Messages;
@@ -24,22 +23,14 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 /// Reading fails after this time without a message.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Ends the reading thread when the caller is gone.
-struct Stop(Arc<AtomicBool>);
-
-impl Drop for Stop {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 pub async fn fetch(
     remote: &Remote,
     folder: &Path,
     options: &FetchOptions,
 ) -> Result<Fetched, Error> {
-    let stop = Stop(Arc::default());
-    let stopped = stop.0.clone();
+    let stop = CancellationToken::new();
+    // The thread stops reading when this future is dropped.
+    let _guard = stop.clone().drop_guard();
     let remote = remote.clone();
     let folder = folder.to_owned();
     let options = options.clone();
@@ -50,7 +41,7 @@ pub async fn fetch(
             consumer,
             topic,
         };
-        reader.read(&folder, &options, &stopped)
+        reader.read(&folder, &options, &stop)
     });
     read.await.map_err(|e| Error::failed(e.to_string()))?
 }
@@ -69,7 +60,7 @@ impl TopicReader<'_> {
         &self,
         folder: &Path,
         options: &FetchOptions,
-        stop: &AtomicBool,
+        stop: &CancellationToken,
     ) -> Result<Fetched, Error> {
         let (cluster, ranges) = self.ranges(options)?;
         let mut messages = Messages::create(self.remote, folder, options)?;
@@ -89,7 +80,7 @@ impl TopicReader<'_> {
         assigned.map_err(|e| self.refused(&e))?;
         let mut last_message = Instant::now();
         while !unfinished.is_empty() {
-            if stop.load(Ordering::Relaxed) {
+            if stop.is_cancelled() {
                 return Err(Error::failed("interrupted"));
             }
 
@@ -105,11 +96,8 @@ impl TopicReader<'_> {
                     return Err(self.refused(&error));
                 }
                 _ if last_message.elapsed() > SILENCE_TIMEOUT => {
-                    let text = format!(
-                        "{}: the server sends no messages",
-                        self.remote.display_name()
-                    );
-                    return Err(Error::unreachable(text));
+                    let failure = Error::unreachable("the server sends no messages");
+                    return Err(failure.context(self.remote.display_name()));
                 }
                 _ => continue,
             };
@@ -152,9 +140,7 @@ impl TopicReader<'_> {
             .unwrap_or_else(|| earlier.to_owned());
         if !earlier.is_empty() && cluster != earlier {
             let text = "the topic is on another cluster than before: all its messages are read";
-            options
-                .reporter
-                .note(&format!("{}: {text}", self.remote.display_name()));
+            self.remote.note(text, options.reporter);
             since = None;
         }
 

@@ -5,6 +5,7 @@
 
 use bonfire_client::dataset::lineage::CatalogName;
 use bonfire_domain::model::password;
+use itertools::Itertools;
 use percent_encoding::percent_decode_str;
 
 use super::Remote;
@@ -27,10 +28,7 @@ impl Remote {
 
         let Some((scheme, rest)) = url.split_once("://") else {
             let file = ("file".to_owned(), without_pattern(&self.url));
-            return (!url.is_empty())
-                .then_some(file)
-                .into_iter()
-                .collect::<Vec<_>>();
+            return (!url.is_empty()).then_some(file).into_iter().collect();
         };
 
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -123,10 +121,8 @@ fn full_name(database: &str, default_schema: Option<&str>, table: &str) -> Strin
 /// The file or folder itself, or the folder in which a pattern begins. Spark reports that folder
 /// when it writes the files.
 fn without_pattern(path: &str) -> String {
-    let parts: Vec<&str> = path
-        .split('/')
-        .take_while(|part| !part.contains(['*', '?', '[']))
-        .collect();
+    let is_plain = |part: &&str| !part.contains(['*', '?', '[']);
+    let mut parts = path.split('/').take_while(is_plain);
     parts.join("/").trim_end_matches('/').to_owned()
 }
 

@@ -10,6 +10,7 @@ use async_nats::jetstream::{self, Context};
 use bonfire_client::Error;
 use bonfire_proto::backoff::BackoffSchedule;
 use bonfire_web::{Trust, certificate_problem, variable};
+use itertools::Itertools;
 use tokio_stream::StreamExt;
 
 use super::address::{CHECK_HOST, NATS_PASSWORD as PASSWORD};
@@ -49,12 +50,10 @@ pub async fn fetch(
         .map_err(|e| refused(remote, &e))?;
     let info = stream.cached_info();
     if info.config.retention != RetentionPolicy::Limits {
-        let text = format!(
-            "{}: messages of this stream are deleted once they are delivered",
-            remote.display_name()
-        );
+        let text = "messages of this stream are deleted once they are delivered";
         let hint = "create a stream that mirrors it, with the retention limits, and read that one";
-        return Err(Error::invalid(text).hint(hint));
+        let failure = Error::invalid(text).hint(hint);
+        return Err(failure.context(remote.display_name()));
     }
 
     let created = info.created.unix_timestamp_nanos().to_string();
@@ -69,9 +68,7 @@ pub async fn fetch(
         Some((false, _)) => {
             let text =
                 "the stream was created again since the last update: all its messages are read";
-            options
-                .reporter
-                .note(&format!("{}: {text}", remote.display_name()));
+            remote.note(text, options.reporter);
             first
         }
     };
@@ -102,10 +99,7 @@ async fn read(
             Err(ReadError::Retry(why)) => {
                 attempts = if next > start { 1 } else { attempts + 1 };
                 if attempts >= ATTEMPTS_MAX {
-                    return Err(Error::unreachable(format!(
-                        "{}: {why}",
-                        remote.display_name()
-                    )));
+                    return Err(Error::unreachable(why).context(remote.display_name()));
                 }
                 tokio::time::sleep(PAUSES.nth(attempts - 1)).await;
             }
@@ -194,19 +188,12 @@ fn parse_address(remote: &Remote) -> Result<(String, String, String), Error> {
         None if query.is_empty() => "",
         Some(("subject", subject)) => subject,
         _ => {
-            let text = format!(
-                "{}: only ?subject= is allowed after the stream",
-                remote.display_name()
-            );
-            return Err(Error::invalid(text));
+            let failure = Error::invalid("only ?subject= is allowed after the stream");
+            return Err(failure.context(remote.display_name()));
         }
     };
-    let servers = host.split(',').map(|host| format!("{scheme}://{host}"));
-    Ok((
-        servers.collect::<Vec<_>>().join(","),
-        stream.to_owned(),
-        subject.to_owned(),
-    ))
+    let mut servers = host.split(',').map(|host| format!("{scheme}://{host}"));
+    Ok((servers.join(","), stream.to_owned(), subject.to_owned()))
 }
 
 async fn connect(remote: &Remote, servers: &str) -> Result<Context, Error> {

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use bonfire_client::{Error, ErrorKind};
 use http::HeaderMap;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use url::Url;
@@ -252,16 +253,9 @@ fn has_error(response: &Value) -> bool {
 
 /// The names of the fields of a response, for messages.
 fn fields(response: &Value) -> String {
-    let keys: Vec<&str> = response
-        .as_object()
-        .into_iter()
-        .flat_map(|object| object.keys())
-        .map(String::as_str)
-        .collect();
-    if keys.is_empty() {
-        "no fields".to_owned()
-    } else {
-        keys.join(", ")
+    match response.as_object() {
+        Some(object) if !object.is_empty() => object.keys().join(", "),
+        _ => "no fields".to_owned(),
     }
 }
 

@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 /// The days of the years 1 to 9999, counted from 1970. Other dates count as the nearest of them.
 pub const CALENDAR_DAYS: RangeInclusive<f64> = -719_162.0..=2_932_896.0;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum DatePart {
     /// From 0 to 23.
     Hour,
@@ -49,13 +50,7 @@ impl DatePart {
     ];
 
     pub fn name(self) -> &'static str {
-        match self {
-            DatePart::Hour => "hour",
-            DatePart::Weekday => "weekday",
-            DatePart::Day => "day",
-            DatePart::Month => "month",
-            DatePart::MonthDay => "month_day",
-        }
+        self.into()
     }
 
     /// After how many days its values repeat.

@@ -36,8 +36,9 @@ pub struct Accepted {
 }
 
 /// The unit of a time since 1970.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum TimeUnit {
     Seconds,
     Milliseconds,
@@ -72,14 +73,7 @@ impl TimeUnit {
     ];
 
     pub fn name(self) -> &'static str {
-        match self {
-            TimeUnit::Seconds => "seconds",
-            TimeUnit::Milliseconds => "milliseconds",
-            TimeUnit::Microseconds => "microseconds",
-            TimeUnit::Nanoseconds => "nanoseconds",
-            TimeUnit::Days => "days",
-            TimeUnit::Digits => "digits",
-        }
+        self.into()
     }
 
     fn per_day(self) -> f64 {

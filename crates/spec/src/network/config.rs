@@ -332,11 +332,8 @@ impl<'a> Settings<'a> {
     pub fn expect(self, key: &str, default: impl Into<Value>) -> Result<(), String> {
         let value = &self.values[key];
         let default: Value = default.into();
-        if value.is_null() || *value == default {
-            Ok(())
-        } else {
-            Err(self.unsupported(key))
-        }
+        let is_default = value.is_null() || *value == default;
+        is_default.ok_or_else(|| self.unsupported(key))
     }
 
     pub fn unsupported(self, key: &str) -> String {

@@ -20,16 +20,21 @@ impl Spec {
         if self.allows_any_names() {
             return Ok(spec); // its parameters are not fields of the spec
         }
-        let mut problems = fill(&mut spec, assignment);
-        if problems.is_empty() {
-            let clashes = clash::find(&spec).into_iter();
-            problems.extend(clashes.map(|clash| Problem::at_path(clash.paths[0], clash.message)));
+        let problems = fill(&mut spec, assignment);
+        if !problems.is_empty() {
+            return Err(problems);
         }
-        if problems.is_empty() {
-            Ok(spec)
-        } else {
-            Err(problems)
-        }
+        spec.check_clashes()?;
+        Ok(spec)
+    }
+
+    /// Refuses settings that contradict each other.
+    pub(super) fn check_clashes(&self) -> Result<(), Vec<Problem>> {
+        let problems: Vec<Problem> = clash::find(self)
+            .into_iter()
+            .map(|clash| Problem::at_path(clash.paths[0], clash.message))
+            .collect();
+        problems.is_empty().ok_or(problems)
     }
 
     /// A copy without the search, which is the largest part.

@@ -81,12 +81,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
     let root = supported.as_ref().unwrap_or(root);
     find_unknown(root, root, "", sink);
     find_missing(root, &spec, model.as_ref(), sink);
-    let is_map = |node: &Node| {
-        matches!(
-            node.content,
-            Content::Map(_) | Content::Scalar(tree::Scalar::Null, _)
-        )
-    };
+    let is_map = |node: &Node| matches!(node.content, Content::Map(_)) || node.is_null();
 
     let has_search =
         root.get("search").is_some_and(|entry| is_map(&entry.value)) && !has_only_objective(root);
@@ -150,7 +145,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
         // An invalid field has its default value here, so combinations with it are not reported.
         if !clash.paths.iter().any(|path| sink.has_problem(path)) {
             let path = clash.paths[0];
-            sink.push(root.position_of(path), path, clash.message);
+            sink.refuse(root, path, clash.message);
         }
     }
 
@@ -170,8 +165,7 @@ fn has_only_objective(root: &Node) -> bool {
 
 /// Whether `search` is that of a single trial which ends when it stops improving.
 fn has_only_patience(root: &Node) -> bool {
-    let is_plateau =
-        root.find("search.scheduler.kind").and_then(word).as_deref() == Some("plateau");
+    let is_plateau = root.word_at("search.scheduler.kind") == Some("plateau");
     let parameters = root
         .find("search.parameters")
         .map_or(&[][..], Node::entries);
@@ -195,16 +189,12 @@ fn follows_this_schema(root: &Node, sink: &mut Sink) -> bool {
 
 /// The kind of model with its defaults; `None` if it is missing or invalid.
 fn read_model(root: &Node) -> Option<super::ModelSpec> {
-    super::ModelSpec::of_kind(&root.find("model.kind").and_then(word)?)
+    super::ModelSpec::of_kind(root.word_at("model.kind")?)
 }
 
 fn read_task(root: &Node) -> Option<Task> {
-    let task = root.find("task").and_then(word)?;
+    let task = root.word_at("task")?;
     serde_json::from_value(task.into()).ok()
-}
-
-fn word(node: &Node) -> Option<String> {
-    node.word().map(str::to_owned)
 }
 
 /// Possible kinds of a group: the one in the text or the default, and those that are searched.
@@ -217,25 +207,26 @@ pub(super) fn kinds_of(root: &Node, group: &str) -> Option<Vec<String>> {
         return None;
     };
     let kind = match root.find(&path) {
-        Some(node) => word(node)?,
+        Some(node) => node.word()?,
         None if group == "model" => return None,
-        None => defaults::kind(group).to_owned(),
+        None => defaults::kind(group),
     };
-    words.contains(&kind.as_str()).then_some(())?;
-    let mut kinds = vec![kind];
+    words.contains(&kind).then_some(())?;
     let searched = root
         .find("search.parameters")
         .and_then(|parameters| parameters.get(&path))
-        .and_then(|entry| entry.value.get("values"));
-    if let Some(Content::List(items)) = searched.map(|entry| &entry.value.content) {
-        kinds.extend(
-            items
-                .iter()
-                .filter_map(word)
-                .filter(|kind| words.contains(&kind.as_str())),
-        );
-    }
-    Some(kinds)
+        .and_then(|entry| entry.value.find("values"));
+    let others = searched
+        .into_iter()
+        .flat_map(Node::items)
+        .filter_map(Node::word)
+        .filter(|kind| words.contains(kind));
+    Some(
+        std::iter::once(kind)
+            .chain(others)
+            .map(str::to_owned)
+            .collect(),
+    )
 }
 
 /// Whether a field exists for the kinds in the text. `false` if the kind is invalid.
@@ -336,7 +327,7 @@ fn find_missing(root: &Node, spec: &Spec, model: Option<&super::ModelSpec>, sink
                 "version" => ": 1",
                 _ => "",
             };
-            sink.push(root.position_of(path), path, format!("is required{hint}"));
+            sink.refuse(root, path, format!("is required{hint}"));
         }
     }
 }
@@ -361,9 +352,9 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     }
 
     let unit = "search.scheduler.unit";
-    if root.find(unit).and_then(word).as_deref() == Some("step") {
-        sink.push(
-            root.position_of(unit),
+    if root.word_at(unit) == Some("step") {
+        sink.refuse(
+            root,
             unit,
             "only your own programs can use step; other trials count epochs",
         );
@@ -371,8 +362,8 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
 
     let pause = "search.scheduler.pause";
     if is_set(pause) {
-        sink.push(
-            root.position_of(pause),
+        sink.refuse(
+            root,
             pause,
             "is only for your own programs; other trials always pause at rungs",
         );
@@ -382,23 +373,23 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     if is_set(files) {
         let message =
             "is only for your own programs; built-in models save their checkpoints by themselves";
-        sink.push(root.position_of(files), files, message);
+        sink.refuse(root, files, message);
     }
 
     let resume = "checkpoint.resume";
     if is_set(resume) {
         let message = "is only for your own programs; built-in models always resume exactly";
-        sink.push(root.position_of(resume), resume, message);
+        sink.refuse(root, resume, message);
     }
 
     for path in program::DATA_KEYS.into_iter().filter(|path| is_set(path)) {
         let message = "is only for your own programs; built-in models read data.dataset";
-        sink.push(root.position_of(path), path, message);
+        sink.refuse(root, path, message);
     }
 
     for path in ["workdir", "build"].into_iter().filter(|path| is_set(path)) {
         let message = "is only for your own programs: add a command, or remove it";
-        sink.push(root.position_of(path), path, message);
+        sink.refuse(root, path, message);
     }
 
     if spec.is_external() {
@@ -424,11 +415,7 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         let known_goal = objectives::known_goal(spec, &spec.objective.metric);
         let goal = "search.objective.goal";
         if known_goal.is_none() && spec.has_custom_metrics() {
-            sink.push(
-                root.position_of(goal),
-                goal,
-                "is required: minimize or maximize",
-            );
+            sink.refuse(root, goal, "is required: minimize or maximize");
         }
         spec.objective.goal = known_goal.unwrap_or(Goal::Minimize);
     }
@@ -440,20 +427,18 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         let paths = paths.iter().chain(&objective);
         for path in paths.filter(|path| root.find(path).is_some()) {
             let message = "has no effect with data.split.by: none; remove it";
-            sink.push(root.position_of(path), path.as_str(), message);
+            sink.refuse(root, path, message);
         }
         return spec.remove_split();
     }
 
     if let Some(data) = &mut spec.data {
         let split = &mut data.split;
-        let mut refuse =
-            |path: &str, message: &str| sink.push(root.position_of(path), path, message);
         if split.folds > 0 {
             let message = "follows from data.split.folds; remove it";
             for path in ["data.split.train", "data.split.valid"] {
                 if is_set(path) {
-                    refuse(path, message);
+                    sink.refuse(root, path, message);
                 }
             }
             split.valid = remaining_share(split.test) / f64::from(split.folds);
@@ -464,7 +449,7 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         if data.valid.is_some() {
             if is_set("data.split.valid") {
                 let message = "cannot be combined with data.valid, which has the validation rows; remove one of the two";
-                refuse("data.split.valid", message);
+                sink.refuse(root, "data.split.valid", message);
             }
             split.valid = 0.0;
         }

@@ -25,7 +25,6 @@ impl Spec {
 
     /// Whether the sweep has parameters, so that its trials compete.
     pub fn compares_trials(&self) -> bool {
-        let mut searches = self.search.iter();
-        self.has_objective() && searches.any(|search| !search.space.parameters().is_empty())
+        self.has_objective() && !self.searched_parameters().is_empty()
     }
 }

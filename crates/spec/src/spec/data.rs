@@ -177,14 +177,24 @@ pub struct TextColumn {
     pub context: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::IntoStaticStr,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum ColumnKind {
     Numeric,
     Categorical,
     Text,
     /// An encoded image, a list of numbers with a fixed size, or bytes with a shape in the spec.
     Image,
+}
+
+impl ColumnKind {
+    /// Name in a spec.
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -35,12 +35,7 @@ pub fn metrics(task: Option<Task>) -> Vec<(String, Goal)> {
 /// The default objective of a task.
 pub(super) fn objective(task: Option<Task>) -> Objective {
     let (metric, goal) = metrics(task).swap_remove(0);
-    Objective {
-        metric,
-        goal,
-        stop_at: None,
-        value: None,
-    }
+    Objective::new(metric, goal)
 }
 
 /// A spec with this model and task, and the defaults of all other fields.

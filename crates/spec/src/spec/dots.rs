@@ -31,18 +31,12 @@ fn expand_group(table: Table, node: &mut Node, group: &str, sink: &mut Sink) {
 
 fn nested(mut entry: Entry) -> Entry {
     while let Some((outer, key)) = entry.key.rsplit_once('.') {
-        let at = entry.at;
         let inner = Entry {
             key: key.to_owned(),
-            at,
+            at: entry.at,
             value: entry.value,
         };
-        let content = Content::Map(vec![inner]);
-        entry = Entry {
-            key: outer.to_owned(),
-            at,
-            value: Node { at, content },
-        };
+        entry = inner.below(outer);
     }
     entry
 }

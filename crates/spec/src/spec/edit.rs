@@ -3,6 +3,7 @@
 mod resources;
 
 use bonfire_search::Assignment;
+use itertools::Itertools;
 use serde_json::Value as Json;
 
 use super::fields::SWEEP;
@@ -71,12 +72,7 @@ impl Spec {
         // Positions in this text mean nothing to the user.
         let without_position = |p: Problem| Problem::at_path(p.path, p.message);
         let checked = resources::check_with_shards(self, editable(self, overrides), overrides)
-            .map_err(|problems| {
-                problems
-                    .into_iter()
-                    .map(without_position)
-                    .collect::<Vec<_>>()
-            })?;
+            .map_err(|problems| problems.into_iter().map(without_position).collect_vec())?;
         check_same_parameters(self, &checked).map_err(|problem| vec![problem])?;
 
         let mut spec = self.clone();
@@ -194,7 +190,7 @@ fn check_same_parameters(old: &Spec, new: &Spec) -> Result<(), Problem> {
     } else {
         format!(
             "is not a parameter of this search, which has {}; to add one, submit a new sweep with search.from",
-            old.iter().copied().collect::<Vec<_>>().join(", ")
+            old.iter().join(", ")
         )
     };
     Err(Problem::at_path(format!("{PARAMETERS}.{name}"), message))
@@ -247,13 +243,13 @@ pub(super) fn shown(value: Option<Json>) -> String {
         Some(Json::String(text)) => text,
         Some(Json::Object(range)) => {
             let keys = ["min", "max", "log", "values", "ordered", "distance", "when"];
-            let set: Vec<String> = keys
+            let set = keys
                 .iter()
                 .filter_map(|key| Some((key, range.get(*key)?)))
                 .filter(|(_, value)| **value != false)
                 .map(|(key, value)| format!("{key}: {value}"))
-                .collect();
-            format!("{{ {} }}", set.join(", "))
+                .join(", ");
+            format!("{{ {set} }}")
         }
         Some(value) => value.to_string(),
     };

@@ -66,11 +66,7 @@ impl Embedding {
 
     /// Without the origin of the network, which does not change the features.
     pub(crate) fn without_origin(&self) -> Embedding {
-        let network = self.network.as_deref().map(|network| Network {
-            source: None,
-            license: None,
-            ..network.clone()
-        });
+        let network = self.network.as_deref().map(Network::without_origin);
         Embedding {
             name: String::new(),
             network: network.map(Box::new),

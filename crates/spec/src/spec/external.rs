@@ -30,8 +30,7 @@ const REAL: FieldType = FieldType::real(f64::MIN, f64::MAX);
 
 /// Whether the text has `trials: external`.
 pub(super) fn has_external_trials(root: &Node) -> bool {
-    let trials = root.find("trials").map(|node| &node.content);
-    matches!(trials, Some(Content::Scalar(_, raw)) if raw == "external")
+    root.word_at("trials") == Some("external")
 }
 
 /// Whether external trials support a field.
@@ -57,12 +56,7 @@ pub(super) fn defaults() -> Spec {
     spec.trials = Trials::External;
     spec.train.epochs = u32::MAX;
     spec.limits.time = Some(Millis(TIME_LIMIT_MS));
-    spec.objective = Objective {
-        metric: "value".into(),
-        goal: Goal::Minimize,
-        stop_at: None,
-        value: None,
-    };
+    spec.objective = Objective::new("value".into(), Goal::Minimize);
     spec
 }
 
@@ -120,7 +114,7 @@ pub(super) fn find_missing(root: &Node, sink: &mut Sink) {
     };
     let mut report = |path: &str, hint: &str| {
         let message = format!("is required with {mode}{hint}");
-        sink.push(root.position_of(path), path, message);
+        sink.refuse(root, path, message);
     };
     if root.get("search").is_none() {
         if !is_program {
@@ -134,11 +128,10 @@ pub(super) fn find_missing(root: &Node, sink: &mut Sink) {
         report("search.objective", ": { metric: loss, goal: minimize }");
     }
 
-    let has_rungs = root.find("search.scheduler.kind").is_some_and(|node| {
-        let is_rung_based =
-            |raw: &str| matches!(raw, "auto" | "asha" | "hyperband" | "pasha" | "bohb");
-        matches!(&node.content, Content::Scalar(_, raw) if is_rung_based(raw))
-    });
+    let has_rungs = matches!(
+        root.word_at("search.scheduler.kind"),
+        Some("auto" | "asha" | "hyperband" | "pasha" | "bohb")
+    );
     let has_length = is_program && root.find("train.epochs").is_some();
     if has_rungs && !has_length && root.find("search.scheduler.max").is_none() {
         let hint = if is_program {
@@ -152,10 +145,7 @@ pub(super) fn find_missing(root: &Node, sink: &mut Sink) {
 
 /// Whether the search is a grid in which nothing compares trials, so that it needs no objective.
 fn is_job_array(root: &Node) -> bool {
-    let is = |path: &str, word: &str| {
-        let content = root.find(path).map(|node| &node.content);
-        matches!(content, Some(Content::Scalar(_, raw)) if raw == word)
-    };
+    let is = |path: &str, word: &str| root.word_at(path) == Some(word);
     let comparing = [
         "search.require",
         "search.confirm",
@@ -179,11 +169,7 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     }
     match objectives::known_goal(spec, &spec.objective.metric) {
         Some(goal) => spec.objective.goal = goal,
-        None => sink.push(
-            root.position_of(path),
-            path,
-            "is required: minimize or maximize",
-        ),
+        None => sink.refuse(root, path, "is required: minimize or maximize"),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod nested;
 
+use itertools::Itertools;
 use serde_json::{Value as Json, json};
 
 use self::nested::{read_items, read_record};
@@ -200,13 +201,12 @@ impl FieldType {
                 format!("a whole number from {min} to {max}, or a range such as {{ min: 2, max: 8 }}")
             }
             FieldType::Record(fields) => {
-                let keys: Vec<&str> = fields.iter().map(|field| field.0).collect();
-                format!("a map of {}", keys.join(", "))
+                format!("a map of {}", fields.iter().map(|field| field.0).join(", "))
             }
             FieldType::Required(inner) | FieldType::OneOrList(inner) => inner.expected(),
             FieldType::OneKeyOf(fields) => {
-                let keys: Vec<&str> = fields.iter().map(|field| field.0).collect();
-                format!("a map with one of {}", keys.join(", "))
+                let keys = fields.iter().map(|field| field.0).join(", ");
+                format!("a map with one of {keys}")
             }
             FieldType::ScalarOrMap { scalar, map } => {
                 format!("{}, or {}", scalar.expected(), map.expected())
@@ -279,13 +279,14 @@ impl FieldType {
             {
                 Ok(raw.clone().into())
             }
-            (FieldType::Choice { unsupported, .. }, Content::Map(_)) => match node.find("kind") {
-                Some(Node {
-                    content: Content::Scalar(_, raw),
-                    ..
-                }) if unsupported.contains(&raw.as_str()) => Err(format!("{raw} is not supported")),
-                _ => Err(self.mismatch(&node.describe())),
-            },
+            (FieldType::Choice { unsupported, .. }, Content::Map(_)) => {
+                match node.word_at("kind") {
+                    Some(raw) if unsupported.contains(&raw) => {
+                        Err(format!("{raw} is not supported"))
+                    }
+                    _ => Err(self.mismatch(&node.describe())),
+                }
+            }
             (_, Content::Scalar(scalar, _)) => self.read_scalar(scalar),
             _ => Err(self.mismatch(&node.describe())),
         };

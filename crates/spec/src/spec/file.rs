@@ -153,20 +153,13 @@ pub fn check_file<T: DeserializeOwned>(
         sink.push(at, rule.path, rule.message);
     }
 
-    if sink.is_empty() {
-        Ok(file)
-    } else {
-        Err(sink.into_problems())
-    }
+    sink.into_result(file)
 }
 
 /// The item at a path such as `checks[1]`.
 fn list_item<'a>(root: &'a Node, path: &str) -> Option<&'a Node> {
     let (list, index) = path.strip_suffix(']')?.rsplit_once('[')?;
-    let Content::List(items) = &root.find(list)?.content else {
-        return None;
-    };
-    items.get(index.parse::<usize>().ok()?)
+    root.find(list)?.items().get(index.parse::<usize>().ok()?)
 }
 
 /// Reads the fields of a group, and reports unknown and missing keys. `None` if the node is no map.

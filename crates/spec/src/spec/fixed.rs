@@ -75,10 +75,7 @@ fn contains(value: &Node, rest: &str) -> bool {
 /// - `others`: the other parameters.
 fn find_reference(root: &Node, name: &str, others: &[String]) -> Option<String> {
     let search = root.find("search")?;
-    let items = |key: &str| match search.get(key).map(|entry| &entry.value.content) {
-        Some(Content::List(items)) => items.as_slice(),
-        _ => &[],
-    };
+    let items = |key: &str| search.find(key).map_or(&[][..], Node::items);
     let requires = |item: &Node| match &item.content {
         Content::Scalar(Scalar::Text(text), _) => mentions(text, name),
         _ => false,

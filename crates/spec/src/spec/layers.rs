@@ -17,7 +17,7 @@ const PARAMETERS: &str = "search.parameters";
 const LAYERS_MAX: i64 = 64;
 
 /// The list of widths, and the path of its field.
-fn widths(model: &mut ModelSpec) -> Option<(&'static str, &mut Vec<u32>)> {
+pub(super) fn widths(model: &mut ModelSpec) -> Option<(&'static str, &mut Vec<u32>)> {
     match model {
         ModelSpec::Mlp { hidden, .. } => Some(("model.hidden", hidden)),
         ModelSpec::Cnn { channels, .. } => Some(("model.channels", channels)),
@@ -81,11 +81,7 @@ pub(super) fn set_max_layers(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         _ => None,
     };
     let max = searched.value.get("max").map(|max| &max.value);
-    let values = searched.value.get("values").map(|values| &values.value);
-    let listed = values.map_or(&[][..], |values| match &values.content {
-        Content::List(items) => items,
-        _ => &[],
-    });
+    let listed = searched.value.find("values").map_or(&[][..], Node::items);
     let layers = max
         .into_iter()
         .chain(listed)
@@ -141,9 +137,5 @@ pub(super) fn add_conditions(parameters: &mut [Parameter]) -> Result<(), Vec<(St
         }
     }
 
-    if problems.is_empty() {
-        Ok(())
-    } else {
-        Err(problems)
-    }
+    problems.is_empty().ok_or(problems)
 }

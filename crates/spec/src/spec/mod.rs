@@ -33,7 +33,6 @@ mod limits;
 pub mod llama;
 mod locate;
 mod models;
-mod names;
 mod no_effect;
 mod notify;
 mod objectives;
@@ -70,7 +69,8 @@ mod written;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bonfire_search::{
-    Assignment, Goal, Requirements, Sampler, SamplerKind, Scheduler, SchedulerKind, Space,
+    Assignment, Goal, Parameter, Requirements, Sampler, SamplerKind, Scheduler, SchedulerKind,
+    Space,
 };
 use serde::{Deserialize, Serialize};
 
@@ -168,8 +168,9 @@ pub enum Trials {
     External,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Task {
     Classification,
     Regression,
@@ -177,8 +178,16 @@ pub enum Task {
     LanguageModel,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+impl Task {
+    /// Name in a spec.
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, strum::IntoStaticStr)]
 #[serde(tag = "kind", rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum ModelSpec {
     Linear,
     Mlp {
@@ -484,6 +493,12 @@ impl Spec {
     pub fn other_objectives(&self) -> &[Objective] {
         let search = self.search.as_ref();
         search.map_or(&[], |search| &search.other_objectives)
+    }
+
+    /// Returns the parameters of the search, and none without a search.
+    pub fn searched_parameters(&self) -> &[Parameter] {
+        let search = self.search.as_ref();
+        search.map_or(&[], |search| search.space.parameters())
     }
 
     pub fn goals(&self) -> Vec<Goal> {

@@ -124,17 +124,7 @@ impl ModelSpec {
 
     /// Name of the kind.
     pub fn kind(&self) -> &'static str {
-        match self {
-            ModelSpec::Trees(_) => "trees",
-            ModelSpec::Linear => "linear",
-            ModelSpec::Mlp { .. } => "mlp",
-            ModelSpec::Cnn { .. } => "cnn",
-            ModelSpec::Transformer { .. } => "transformer",
-            ModelSpec::Llama { .. } => "llama",
-            ModelSpec::Pretrained(_) => "pretrained",
-            ModelSpec::Custom { .. } => "custom",
-            ModelSpec::Noop { .. } => "noop",
-        }
+        self.into()
     }
 
     pub(crate) fn input(&self) -> ModelInput {

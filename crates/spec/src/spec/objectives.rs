@@ -74,7 +74,7 @@ pub(super) fn read(root: &Node, spec: &mut Spec, sink: &mut Sink) {
 
     if root.find(OBJECTIVE).is_some() {
         let message = "cannot be combined with search.objectives; remove one of them";
-        sink.push(root.position_of(OBJECTIVE), OBJECTIVE, message);
+        sink.refuse(root, OBJECTIVE, message);
     }
 
     let Content::List(items) = &node.content else {
@@ -153,12 +153,8 @@ fn read_one(item: &Node, path: &str, spec: &Spec, sink: &mut Sink) -> Option<Obj
         sink.push(item.at, path, "is required: minimize or maximize");
     }
 
-    Some(Objective {
-        metric,
-        goal: goal.unwrap_or(Goal::Minimize), // the unknown metric was already reported
-        stop_at: None,
-        value: None,
-    })
+    let goal = goal.unwrap_or(Goal::Minimize); // the unknown metric was already reported
+    Some(Objective::new(metric, goal))
 }
 
 fn parse_goal(text: &str, at: Pos, path: &str, sink: &mut Sink) -> Option<Goal> {

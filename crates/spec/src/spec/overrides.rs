@@ -58,7 +58,7 @@ fn set_below(
     value: Node,
     has_dotted_keys: bool,
 ) -> Result<(), String> {
-    if matches!(node.content, Content::Scalar(tree::Scalar::Null, _)) {
+    if node.is_null() {
         node.content = Content::Map(Vec::new());
     }
 
@@ -110,10 +110,7 @@ fn set_below(
     };
 
     if let Some(rest) = rest {
-        let mut inner = Node {
-            at: Pos::default(),
-            content: Content::Map(Vec::new()),
-        };
+        let mut inner = Node::map(Pos::default());
         set_below(&mut inner, rest, entry.value, key == "parameters")?;
         entry.value = inner;
     }

@@ -5,6 +5,7 @@ mod placeholders;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 pub use self::placeholders::{INPUT_TRIAL, fill_inputs};
@@ -163,7 +164,7 @@ pub(super) fn is_input(path: &str) -> bool {
 /// Reports invalid names and combinations.
 pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     placeholders::check(root, spec, sink);
-    let mut refuse = |key: &str, message: &str| sink.push(root.position_of(key), key, message);
+    let mut refuse = |key: &str, message: &str| sink.refuse(root, key, message);
     if spec.step.inputs.len() > STEPS_MAX {
         refuse("inputs", &format!("may have at most {STEPS_MAX} entries"));
     }
@@ -311,13 +312,8 @@ pub fn order_steps(specs: &[&Spec]) -> Result<Vec<usize>, (usize, Problem)> {
     let mut indices = BTreeMap::new();
     for (index, spec) in specs.iter().enumerate() {
         if indices.insert(spec.name.as_str(), index).is_some() {
-            return Err((
-                index,
-                Problem::at_path(
-                    "name",
-                    format!("an earlier step is also named {}", spec.name),
-                ),
-            ));
+            let message = format!("an earlier step is also named {}", spec.name);
+            return Err((index, Problem::at_path("name", message)));
         }
     }
 
@@ -333,18 +329,13 @@ pub fn order_steps(specs: &[&Spec]) -> Result<Vec<usize>, (usize, Problem)> {
         let mut last = first;
         while let Some((key, next)) = needs[last].iter().find(|(_, needed)| left.contains(needed)) {
             if let Some(start) = path.iter().position(|index| index == next) {
-                let names: Vec<&str> = path[start..]
+                let names = path[start..]
                     .iter()
                     .chain([next])
                     .map(|index| specs[*index].name.as_str())
-                    .collect();
-                return Err((
-                    last,
-                    Problem::at_path(
-                        key,
-                        format!("the steps form a cycle: {}", names.join(" waits for ")),
-                    ),
-                ));
+                    .join(" waits for ");
+                let message = format!("the steps form a cycle: {names}");
+                return Err((last, Problem::at_path(key, message)));
             }
             last = *next;
             path.push(last);

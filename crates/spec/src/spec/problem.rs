@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use super::tree::Node;
+
 /// A position in the text: line and column from 1, in characters. `0:0` for values that are not
 /// from the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -139,6 +141,11 @@ impl Sink {
         } else {
             self.dropped += 1;
         }
+    }
+
+    /// Adds a problem with the setting at `path`, at its place in `root`.
+    pub(super) fn refuse(&mut self, root: &Node, path: &str, message: impl Into<String>) {
+        self.push(root.position_of(path), path, message);
     }
 
     /// Whether a field, one of its parts, or a group that contains it has a problem.

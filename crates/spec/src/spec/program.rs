@@ -278,7 +278,7 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             Some(scheduler) => search.scheduler = scheduler,
             None => {
                 let message = "this scheduler pauses trials. If the program saves checkpoints and continues from them, set search.scheduler.pause: true; otherwise use auto, asha, median or plateau";
-                sink.push(root.position_of(path), path, message);
+                sink.refuse(root, path, message);
                 search.scheduler = super::SchedulerKind::None;
             }
         }
@@ -295,11 +295,7 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             .is_some_and(arguments::has_bare_exponent);
         if program.parameter_file.as_deref().is_some_and(is_outside) {
             let message = "must be a relative path within the working directory of the program";
-            sink.push(
-                root.position_of("parameter_file"),
-                "parameter_file",
-                message,
-            );
+            sink.refuse(root, "parameter_file", message);
         }
         program.here =
             (program.workdir == Some(Workdir::Here)).then(|| Here::new(root, spec.retry));
@@ -313,7 +309,7 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     let mut secrets = spec.program.iter().flat_map(|program| &program.secrets);
     if secrets.any(|name| name.contains('=')) {
         let message = "must contain only names: set the values in the environment of the workers";
-        sink.push(root.position_of("secrets"), "secrets", message);
+        sink.refuse(root, "secrets", message);
     }
 }
 
@@ -324,7 +320,7 @@ fn check_keep(root: &Node, program: &Program, sink: &mut Sink) {
             let message = format!(
                 "{pattern:?} is outside the working directory of the program; for files beside that directory, write parent/ in the place of ../"
             );
-            sink.push(root.position_of("keep"), "keep", message);
+            sink.refuse(root, "keep", message);
         }
     }
 }
@@ -345,11 +341,7 @@ fn check_checkpoint_files(root: &Node, program: &Program, sink: &mut Sink) {
         } else {
             continue;
         };
-        sink.push(
-            root.position_of(path),
-            path,
-            format!("{pattern:?} {problem}"),
-        );
+        sink.refuse(root, path, format!("{pattern:?} {problem}"));
     }
 }
 
@@ -361,11 +353,11 @@ fn check_resume(root: &Node, program: &Program, sink: &mut Sink) {
     let path = "checkpoint.resume";
     if program.pauses {
         let message = "cannot be false with search.scheduler.pause: true, because a paused trial would lose its training. Remove pause, and use auto, asha, median or plateau";
-        sink.push(root.position_of(path), path, message);
+        sink.refuse(root, path, message);
     }
     if program.here.is_some() {
         let message = "cannot be false with workdir: here, because a restart would find the old files in your folder, and overwrite them. Remove one of the two keys";
-        sink.push(root.position_of(path), path, message);
+        sink.refuse(root, path, message);
     }
 }
 
@@ -418,21 +410,18 @@ fn check_image(root: &Node, program: &Program, sink: &mut Sink) {
     let is_name = !image.starts_with('-') && image.chars().all(is_allowed);
     if image.contains("://") || !(is_name || program.local_image().is_some()) {
         let message = "must be a name such as ghcr.io/owner/train:1, without docker:// or the like, or a file that ends in .sif, .tar or .tar.gz";
-        sink.push(root.position_of("image"), "image", message);
+        sink.refuse(root, "image", message);
     }
     if program.setup.is_some() {
         let message = "cannot be combined with image: install the packages in the image";
-        sink.push(root.position_of("setup"), "setup", message);
+        sink.refuse(root, "setup", message);
     }
 }
 
 /// The names of all parameters of the search.
 pub fn parameter_names(spec: &Spec) -> BTreeSet<&str> {
-    let parameters = spec
-        .search
+    spec.searched_parameters()
         .iter()
-        .flat_map(|search| search.space.parameters());
-    parameters
         .map(|parameter| parameter.name.as_str())
         .collect()
 }

@@ -46,29 +46,25 @@ pub(super) fn read(root: &Node, types: &ParameterTypes<'_>, spec: &mut Spec, sin
 /// Checks that depend on the sampler and the limits.
 pub(super) fn check(root: &Node, search: &SearchSpec, sampler: Sampler, sink: &mut Sink) {
     if let Some(name) = duplicate(&search.from) {
-        sink.push(
-            root.position_of(FROM),
-            FROM,
-            format!("contains {name} twice"),
-        );
+        sink.refuse(root, FROM, format!("contains {name} twice"));
     }
     if !search.from.is_empty() && !sampler.uses_results() {
         let message = "this sampler does not learn from results; use auto, tpe, gp or cmaes, or remove search.from";
-        sink.push(root.position_of(FROM), FROM, message);
+        sink.refuse(root, FROM, message);
     }
     if !search.from.is_empty() && !search.other_objectives.is_empty() {
         let message =
             "is not supported with search.objectives; remove it, or use a single objective";
-        sink.push(root.position_of(FROM), FROM, message);
+        sink.refuse(root, FROM, message);
     }
     let points = search.start.len();
     if let Some(limit) = search.limit.trials.filter(|limit| points > *limit as usize) {
         let message =
             format!("lists {points} configurations, more than search.limit.trials {limit}");
-        sink.push(root.position_of(START), START, message);
+        sink.refuse(root, START, message);
     }
     if let Err(error) = sampler.requiring(search.require.clone()) {
-        sink.push(root.position_of(REQUIRE), REQUIRE, error.to_string());
+        sink.refuse(root, REQUIRE, error.to_string());
     }
 }
 
@@ -79,10 +75,7 @@ fn duplicate(names: &[String]) -> Option<&String> {
 }
 
 fn items<'a>(root: &'a Node, path: &str) -> &'a [Node] {
-    match root.find(path).map(|node| &node.content) {
-        Some(Content::List(items)) => items,
-        _ => &[],
-    }
+    root.find(path).map_or(&[], Node::items)
 }
 
 fn read_requirement(at: Pos, i: usize, text: &str, spec: &Spec, sink: &mut Sink) {

@@ -51,9 +51,8 @@ impl Spec {
             return true;
         }
         let path = format!("{}.kind", field.group());
-        let search = self.search.iter();
-        search
-            .flat_map(|search| search.space.parameters())
+        self.searched_parameters()
+            .iter()
             .filter(|parameter| parameter.name == path)
             .flat_map(|parameter| parameter.range.values().unwrap_or_default())
             .any(|value| matches!(value, Value::Text(kind) if field.exists_for(kind)))

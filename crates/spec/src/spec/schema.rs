@@ -1,5 +1,6 @@
 //! Creates the JSON schema for editors from the table of fields, so that it always matches `check`.
 
+use itertools::Itertools;
 use serde_json::{Map, Value as Json, json};
 
 use super::FileKind;
@@ -106,12 +107,12 @@ fn trial_rules() -> Map<String, Json> {
 
 /// A pattern for the parameters that can be searched.
 fn names_pattern() -> String {
-    let mut names: Vec<&str> = field::all()
+    let names = field::all()
         .filter(|field| field.searchable)
         .map(|field| field.path)
-        .collect();
-    names.dedup();
-    let names = names.join("|").replace('.', "\\.");
+        .dedup()
+        .join("|")
+        .replace('.', "\\.");
     format!("^(({names})(\\[[0-9]+\\])?|model\\.options\\..+)$")
 }
 

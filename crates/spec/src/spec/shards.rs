@@ -228,7 +228,7 @@ fn smallest_batch(spec: &Spec) -> u32 {
 
 /// The listed values of a searched field, or the ends of its range.
 pub(super) fn searched(spec: &Spec, path: &str) -> impl Iterator<Item = Value> + use<> {
-    let mut parameters = spec.search.iter().flat_map(|s| s.space.parameters());
+    let mut parameters = spec.searched_parameters().iter();
     let parameter = parameters.find(|parameter| parameter.name == path);
     let values = parameter.map(|parameter| candidates(&parameter.range));
     values.unwrap_or_default().into_iter()

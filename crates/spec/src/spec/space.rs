@@ -443,21 +443,13 @@ pub(super) fn check_search(root: &Node, spec: &Spec, sink: &mut Sink) {
 
     match sampler {
         Ok(sampler) => require::check(root, search, sampler, sink),
-        Err(error) => sink.push(
-            root.position_of("search.sampler.kind"),
-            "search.sampler.kind",
-            error.to_string(),
-        ),
+        Err(error) => sink.refuse(root, "search.sampler.kind", error.to_string()),
     }
 
     probe::run(root, spec, sink);
     // `clash` already checks these rules, so this should not happen.
     if let Err(error) = scheduler {
-        sink.push(
-            root.position_of("search.scheduler"),
-            "search.scheduler",
-            error.to_string(),
-        );
+        sink.refuse(root, "search.scheduler", error.to_string());
     }
 }
 

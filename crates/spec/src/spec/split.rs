@@ -37,8 +37,11 @@ pub struct Split {
 }
 
 /// How rows are assigned to parts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum SplitBy {
     /// Randomly, with the same share of each class.
     #[default]
@@ -93,38 +96,33 @@ impl Spec {
             .map(|column| crate::glob::escape(column))
             .filter(|column| !data.drop.contains(column));
         data.drop.extend(kept_out);
-        data.split = Split {
+        data.split = Split::none(data.split.seed);
+        self.objective = Objective::new(TRAIN_LOSS.to_owned(), Goal::Minimize);
+    }
+}
+
+impl SplitBy {
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
+}
+
+impl Split {
+    /// Returns the split that leaves all rows for training.
+    pub(crate) fn none(seed: u64) -> Split {
+        Split {
             train: 1.0,
             valid: 0.0,
             test: 0.0,
             folds: 0,
             stratify: None,
             copies_together: false,
-            seed: data.split.seed,
+            seed,
             by: SplitBy::None,
             column: None,
-        };
-        self.objective = Objective {
-            metric: TRAIN_LOSS.to_owned(),
-            goal: Goal::Minimize,
-            stop_at: None,
-            value: None,
-        };
-    }
-}
-
-impl SplitBy {
-    pub fn name(self) -> &'static str {
-        match self {
-            SplitBy::Row => "row",
-            SplitBy::Group => "group",
-            SplitBy::Time => "time",
-            SplitBy::None => "none",
         }
     }
-}
 
-impl Split {
     pub fn is_stratified(&self) -> bool {
         self.stratify == Some(true)
     }

@@ -68,6 +68,14 @@ impl Node {
         }
     }
 
+    /// Returns the items of a list, and none for anything else.
+    pub(super) fn items(&self) -> &[Node] {
+        match &self.content {
+            Content::List(items) => items,
+            _ => &[],
+        }
+    }
+
     pub(super) fn get(&self, key: &str) -> Option<&Entry> {
         self.entries().iter().find(|entry| entry.key == key)
     }
@@ -99,6 +107,11 @@ impl Node {
             Content::Scalar(_, raw) => Some(raw),
             _ => None,
         }
+    }
+
+    /// Returns the scalar at `path`, as it was written.
+    pub(super) fn word_at(&self, path: &str) -> Option<&str> {
+        self.find(path)?.word()
     }
 
     pub(super) fn is_null(&self) -> bool {

@@ -58,8 +58,7 @@ impl Spec {
     }
 
     pub(crate) fn kinds_of_search(&self) -> &[Value] {
-        let search = self.search.as_ref();
-        searched_kinds(search.map_or(&[][..], |search| search.space.parameters()))
+        searched_kinds(self.searched_parameters())
     }
 }
 
@@ -107,8 +106,7 @@ pub(super) fn check_written(root: &Node, spec: &Spec, sink: &mut Sink) {
         return;
     }
 
-    let search = spec.search.as_ref();
-    let parameters = search.map_or(&[][..], |search| search.space.parameters());
+    let parameters = spec.searched_parameters();
     let searched = searched_kinds(parameters);
     let written = spec.model.kind();
     let kinds: Vec<String> = searched.iter().map(super::value_text).collect();
@@ -193,8 +191,7 @@ pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
     );
 
     // In a search over kinds, these are for the other kinds.
-    let search = spec.search.as_ref();
-    if search.is_none_or(|search| searched_kinds(search.space.parameters()).is_empty()) {
+    if spec.kinds_of_search().is_empty() {
         refuse(
             "optimizer",
             spec.optimizer != defaults::OPTIMIZER,

@@ -1,5 +1,6 @@
 //! `search.objective.value`: which of its values represents a trial.
 
+use bonfire_search::Goal;
 use serde::{Deserialize, Serialize};
 
 use super::{Objective, Spec};
@@ -18,6 +19,16 @@ pub enum TrialValue {
 impl Objective {
     pub fn trial_value(&self) -> TrialValue {
         self.value.unwrap_or_default()
+    }
+
+    /// Returns an objective without `stop_at` and `value`.
+    pub(super) fn new(metric: String, goal: Goal) -> Objective {
+        Objective {
+            metric,
+            goal,
+            stop_at: None,
+            value: None,
+        }
     }
 
     /// Whether the two give comparable results, also if an earlier release has stored one of them.

@@ -1,8 +1,9 @@
 //! `model.from`: the settings that must be those of the source, because its weights would mean
 //! something else with other values.
 
-use super::clash::{self, Clash};
+use super::clash::Clash;
 use super::differences::Difference;
+use super::layers;
 use super::pipeline::is_input;
 use super::tree::Node;
 use super::{ModelSpec, Problem, Spec, field, parameter_names, shards};
@@ -77,22 +78,16 @@ impl Spec {
         shards::choose(self);
         self.take_equal_image_size(source);
 
-        let mut problems: Vec<Problem> = source
+        let problems: Vec<Problem> = source
             .differences(self)
             .into_iter()
             .filter(|difference| LAYOUT.contains(&difference.path))
             .map(|difference| refusal(difference, "remove it, so that the value is taken over"))
             .collect();
-        if problems.is_empty() {
-            let clashes = clash::find(self).into_iter();
-            problems.extend(clashes.map(|clash| Problem::at_path(clash.paths[0], clash.message)));
+        if !problems.is_empty() {
+            return Err(problems);
         }
-
-        if problems.is_empty() {
-            Ok(())
-        } else {
-            Err(problems)
-        }
+        self.check_clashes()
     }
 
     /// One spec may write the size that the other leaves to its pretrained network.
@@ -121,11 +116,7 @@ pub(super) fn complete(root: &Node, spec: &mut Spec) {
     }
 
     // For these models, `model.layers` is only another way to write the length of a list.
-    let list = match spec.model {
-        ModelSpec::Mlp { .. } => Some("model.hidden"),
-        ModelSpec::Cnn { .. } => Some("model.channels"),
-        _ => None,
-    };
+    let list = layers::widths(&mut spec.model).map(|(path, _)| path);
     let is_written = |path: &str| match list {
         Some(list) if path == list || path == LAYERS => {
             root.find(list).is_some() || root.find(LAYERS).is_some()

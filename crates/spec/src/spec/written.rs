@@ -245,7 +245,7 @@ impl Written {
         let mut root = self.root.clone();
         overrides::apply(&mut root, changes, sink);
         if let Some((variant, at)) = &self.variant
-            && let Some(name) = root.find("name").and_then(Node::word).map(str::to_owned)
+            && let Some(name) = root.word_at("name").map(str::to_owned)
         {
             // If `tracking` is no map, the check says so.
             if root.find("tracking.experiment").is_none() {

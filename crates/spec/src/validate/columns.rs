@@ -52,11 +52,7 @@ pub fn validate(spec: &Spec, columns: &[Column], rows: Rows) -> Result<(), Vec<P
     // If a field is searched, no trial uses its value in the spec.
     problems.retain(|problem| !is_always_searched(spec, &problem.path));
     problems.extend(search_problems(spec, columns, rows, &problems));
-    if problems.is_empty() {
-        Ok(())
-    } else {
-        Err(problems)
-    }
+    problems.is_empty().ok_or(problems)
 }
 
 /// Checks a spec without its search.

@@ -85,10 +85,8 @@ pub(super) fn search_problems(
 
 /// Parameters that are fields of the spec.
 fn parameters(spec: &Spec) -> impl Iterator<Item = &Parameter> {
-    let search = spec.search.as_ref().filter(|_| !spec.allows_any_names());
-    search
-        .into_iter()
-        .flat_map(|search| search.space.parameters())
+    let parameters = spec.searched_parameters().iter();
+    parameters.filter(|_| !spec.allows_any_names())
 }
 
 fn depends_on_data(name: &str) -> bool {

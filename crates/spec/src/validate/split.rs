@@ -210,11 +210,7 @@ pub fn validate_separate_rows(
         find_in_separate(&mut checker, key, name);
     }
 
-    if checker.problems.is_empty() {
-        Ok(())
-    } else {
-        Err(checker.problems)
-    }
+    checker.problems.is_empty().ok_or(checker.problems)
 }
 
 /// Finds a column of the separate rows. Reports a problem if there is none.

@@ -8,6 +8,7 @@ use crate::excerpt;
 use crate::glob::Patterns;
 use crate::spec::language_model::context_column;
 use crate::spec::{ColumnKind, Spec};
+use crate::text::list_first;
 
 /// Maximum number of columns that a note names.
 const NAMED_MAX: usize = 20;
@@ -100,13 +101,8 @@ pub(crate) fn not_used<'a>(columns: impl IntoIterator<Item = (&'a str, String)>)
 
 /// The first names in quotes, and the number of the others.
 pub fn column_list(names: &[impl AsRef<str>]) -> String {
-    let shown: Vec<String> = names
+    let quoted = names
         .iter()
-        .take(NAMED_MAX)
-        .map(|name| format!("{:?}", excerpt(name.as_ref())))
-        .collect();
-    match names.len() - shown.len() {
-        0 => shown.join(", "),
-        more => format!("{} and {more} more", shown.join(", ")),
-    }
+        .map(|name| format!("{:?}", excerpt(name.as_ref())));
+    list_first(quoted, NAMED_MAX)
 }

@@ -30,10 +30,8 @@ impl BlobWriter {
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
         self.hash.update(bytes);
         self.bytes += bytes.len() as u64;
-        match self.file.write_all(bytes) {
-            Ok(()) => Ok(()),
-            Err(error) => Err(self.io_error("write", error)),
-        }
+        let written = self.file.write_all(bytes);
+        written.map_err(|error| self.io_error("write", error))
     }
 
     /// Bytes written so far, including those of an interrupted upload that this one continues.

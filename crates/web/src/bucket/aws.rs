@@ -77,15 +77,16 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
         .build()
         .map_err(|e| BucketError::invalid_settings(&e, HINT))?;
 
+    let credentials = Arc::clone(store.credentials());
+    let bucket = Bucket {
+        archived,
+        ..Bucket::new(store)
+    };
     if is_public {
-        return Ok(Bucket {
-            archived,
-            ..Bucket::new(store)
-        }
-        .without_signer("AWS_SKIP_SIGNATURE is set"));
+        return Ok(bucket.without_signer("AWS_SKIP_SIGNATURE is set"));
     }
 
-    let found = store.credentials().get_credential().await;
+    let found = credentials.get_credential().await;
     found.map_err(|error| {
         if has_own_hint {
             explain(&error)
@@ -94,10 +95,6 @@ pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, Bucket
         }
     })?;
 
-    let bucket = Bucket {
-        archived,
-        ..Bucket::new(store)
-    };
     Ok(match variable("AWS_SERVER_SIDE_ENCRYPTION") {
         Some(_) => bucket.without_signer("they would ignore AWS_SERVER_SIDE_ENCRYPTION"),
         None => bucket,

@@ -19,6 +19,7 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_runtime::protocol::frames::UploadedFolder;
 
 use self::layout::{Chunk, FileEntry, Fragment, Layout, ranges_of};
+use super::blocking;
 use super::fetcher::{BlobFetcher, FetchError};
 
 /// Number of bytes that are read at a time. Small enough that the bytes are still in the CPU cache
@@ -155,8 +156,5 @@ fn read(
 pub(super) async fn on_disk<T: Send + 'static>(
     call: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, FetchError> {
-    let result = tokio::task::spawn_blocking(call).await;
-    result
-        .map_err(|_| FetchError::ShuttingDown)?
-        .map_err(FetchError::Files)
+    blocking(call).await?.map_err(FetchError::Files)
 }

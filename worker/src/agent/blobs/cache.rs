@@ -14,6 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_store::blob_of;
 use parking_lot::{Mutex, MutexGuard};
 
 use derived::{size_of_entry, source_of};
@@ -84,25 +85,23 @@ impl Cache {
         // The path must be absolute, because symlinks in other folders point to the cached data.
         let dir = std::path::absolute(dir)?;
         fs::create_dir_all(&dir)?;
+        Ok(Cache::new(dir, bytes_max))
+    }
+
+    fn new(dir: PathBuf, bytes_max: u64) -> Cache {
         let inner = Inner {
             dir,
             bytes_max,
             state: Mutex::default(),
         };
-        Ok(Cache {
+        Cache {
             inner: Arc::new(inner),
-        })
+        }
     }
 
     /// Creates a cache with the same size limit in another folder. The caller creates that folder.
     pub fn in_folder(&self, dir: PathBuf) -> Cache {
-        Cache {
-            inner: Arc::new(Inner {
-                dir,
-                bytes_max: self.inner.bytes_max,
-                state: Mutex::default(),
-            }),
-        }
+        Cache::new(dir, self.inner.bytes_max)
     }
 
     /// The path of a blob, whether or not it exists.
@@ -137,9 +136,7 @@ impl Cache {
             return true;
         }
 
-        let mut hasher = blake3::Hasher::new();
-        let is_intact = hasher.update_reader(file).is_ok()
-            && Digest(*hasher.finalize().as_bytes()) == blob.digest;
+        let is_intact = blob_of(file).is_ok_and(|found| found.digest == blob.digest);
 
         if is_intact {
             self.lock().verified.insert(blob.digest);
@@ -329,10 +326,7 @@ mod tests {
 
     /// Adds `bytes` as a blob that was last used `age` seconds ago.
     fn put(cache: &Cache, bytes: &[u8], age: u64) -> BlobRef {
-        let blob = BlobRef {
-            digest: Digest::of(bytes),
-            bytes: bytes.len() as u64,
-        };
+        let blob = BlobRef::of(bytes);
         fs::write(cache.path(blob.digest), bytes).unwrap();
         let file = File::options()
             .write(true)

@@ -8,6 +8,7 @@ use bonfire_data::files::{Fence, Pack, read_in_place, stamp};
 use bonfire_domain::Digest;
 use bytes::Bytes;
 
+use super::blocking;
 use super::fetcher::{BlobFetcher, FetchError};
 
 pub struct DatasetLocation {
@@ -40,10 +41,7 @@ impl InPlaceFile {
         let unchanged_bytes = if address.starts_with('/') {
             let place = Arc::clone(&self.place);
             let path = address.clone();
-            let read = tokio::task::spawn_blocking(move || {
-                read_in_place(&place.fence, &path, pack, range)
-            });
-            let read = read.await.map_err(|_| FetchError::ShuttingDown)?;
+            let read = blocking(move || read_in_place(&place.fence, &path, pack, range)).await?;
             read.map_err(|error| {
                 FetchError::InPlace(format!("this worker cannot read {address}: {error}"))
             })?

@@ -18,9 +18,10 @@ use bonfire_proto::client::ClientError;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 
 use self::store::{NextStep, RangeStore};
+use super::blocking;
 use super::cache::Pin;
 use super::fetcher::{BlobFetcher, FetchError};
 use super::in_place::InPlaceFile;
@@ -379,12 +380,4 @@ fn span(pack: Pack, range: &Range<u64>) -> Span {
         offset: range.start,
         bytes: range.end - range.start,
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, FetchError> {
-    spawn_blocking(work)
-        .await
-        .map_err(|_| FetchError::ShuttingDown)
 }

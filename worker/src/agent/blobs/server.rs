@@ -21,6 +21,7 @@ use bonfire_runtime::protocol::frames::{
 use bonfire_store::free_bytes;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tempfile::TempPath;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
@@ -221,11 +222,9 @@ impl Transfers {
 
     /// Receives a blob into a file, or into memory if the disk is nearly full.
     async fn receive(&self, stream: &mut UnixStream) -> io::Result<ReceivedBlob> {
-        let path = TemporaryPath(
-            self.spool
-                .join(format!("upload-{:016x}", machine::random()?)),
-        );
-        let mut file = tokio::fs::File::create(&path.0).await.ok();
+        let name = format!("upload-{:016x}", machine::random()?);
+        let path = TempPath::try_from_path(self.spool.join(name))?;
+        let mut file = tokio::fs::File::create(&path).await.ok();
         let mut hash = blake3::Hasher::new();
         let mut memory = Vec::new();
 
@@ -238,8 +237,8 @@ impl Transfers {
 
             if file.is_some() && free_bytes(&self.spool) < FREE_BYTES_MIN {
                 file = None;
-                memory = tokio::fs::read(&path.0).await?;
-                tokio::fs::remove_file(&path.0).await?;
+                memory = tokio::fs::read(&path).await?;
+                tokio::fs::remove_file(&path).await?;
             }
             match &mut file {
                 Some(file) => {
@@ -270,11 +269,11 @@ impl Transfers {
                 }
             }
             ReceivedBlob::File(blob, path) => {
-                self.fetcher.upload(blob.digest, &path.0).await?;
+                self.fetcher.upload(blob.digest, path).await?;
                 // The attempt needs this blob next, so cache it. A blob that does not fit into the
                 // cache is downloaded when it is needed.
                 let blob = *blob;
-                let path = path.0.clone();
+                let path = path.to_path_buf();
                 let pin = on_cache(&self.fetcher.cache, move |cache| {
                     let pin = cache.claim(&[blob])?;
                     cache.insert(blob, &path).ok().map(|()| pin)
@@ -313,15 +312,6 @@ impl Transfers {
 }
 
 enum ReceivedBlob {
-    File(BlobRef, TemporaryPath),
+    File(BlobRef, TempPath),
     Memory(Bytes),
-}
-
-/// Deletes its file when it is dropped.
-struct TemporaryPath(PathBuf);
-
-impl Drop for TemporaryPath {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.0); // the file may have been moved into the cache
-    }
 }

@@ -20,6 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// Time between two checks while the engine does not answer.
 const FAILING_INTERVAL: Duration = Duration::from_secs(3);
 
+#[derive(Default)]
 pub(super) struct EngineWatch {
     /// The parent of the attempts' folders.
     spools: PathBuf,
@@ -39,9 +40,7 @@ impl EngineWatch {
     pub fn start(spools: &Path) -> (Arc<EngineWatch>, AbortOnDropHandle<()>) {
         let watch = Arc::new(EngineWatch {
             spools: spools.to_owned(),
-            is_needed: AtomicBool::new(false),
-            problem: Mutex::default(),
-            last: tokio::sync::Mutex::default(),
+            ..EngineWatch::default()
         });
         let task = tokio::spawn(Arc::clone(&watch).check_periodically());
         (watch, AbortOnDropHandle::new(task))

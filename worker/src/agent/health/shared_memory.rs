@@ -12,13 +12,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use bonfire_domain::model::fault::AttemptEnd;
-use bonfire_launch::files::remove_all;
+use bonfire_launch::files::{paths_in, remove_all};
 use bonfire_runtime::machine::pod::removable_names;
 
 /// The maximum number of files to measure, because measuring blocks the main loop.
 const MEASURED_MAX: usize = 10_000;
 pub(super) const CROWDED: &str = "files in /dev/shm take over a quarter of the memory after a trial has failed; they are removed when the running trials have ended";
 
+#[derive(Default)]
 pub(super) struct SharedMemory {
     folder: PathBuf,
     /// If new files take more bytes than this after a failure, the worker takes no trials until it
@@ -41,10 +42,7 @@ impl SharedMemory {
             existing_names: removable_names(&folder),
             folder,
             new_bytes_max,
-            is_in_use: false,
-            has_leftovers: false,
-            is_crowded: false,
-            removal: None,
+            ..SharedMemory::default()
         }
     }
 
@@ -117,8 +115,7 @@ fn bytes(mut paths: Vec<PathBuf>) -> u64 {
         };
         sum += file.blocks() * 512;
         if file.is_dir() {
-            let entries = fs::read_dir(&path).into_iter().flatten().flatten();
-            paths.extend(entries.take(MEASURED_MAX).map(|entry| entry.path()));
+            paths.extend(paths_in(&path).take(MEASURED_MAX));
         }
     }
     sum

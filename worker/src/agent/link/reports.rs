@@ -14,7 +14,7 @@ const ENTRY_BYTES: u64 = 64;
 
 /// The batches that the coordinator has not stored yet. Each attempt has at most one *open* batch,
 /// to which entries are added. Only *closed* batches are sent.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Reports {
     attempts: BTreeMap<AttemptId, AttemptBatches>,
     open: BTreeMap<AttemptId, OpenBatch>,
@@ -26,7 +26,7 @@ pub struct Reports {
     bytes_max: u64,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct AttemptBatches {
     from_step: u64,
     /// Number of the last batch, or 0.
@@ -53,25 +53,15 @@ struct ClosedBatch {
 impl Reports {
     pub fn new(bytes_max: u64) -> Reports {
         Reports {
-            attempts: BTreeMap::new(),
-            open: BTreeMap::new(),
-            closed: VecDeque::new(),
-            removed: 0,
-            bytes: 0,
             bytes_max,
+            ..Reports::default()
         }
     }
 
     /// Registers an attempt; must be called before its points or log lines are added. `from_step`
     /// is the step from which the attempt continues. A second call changes only `from_step`.
     pub fn begin(&mut self, id: AttemptId, from_step: u64) {
-        let new = AttemptBatches {
-            from_step,
-            last: 0,
-            stored: 0,
-            ended: false,
-        };
-        self.attempts.entry(id).or_insert(new).from_step = from_step;
+        self.attempts.entry(id).or_default().from_step = from_step;
     }
 
     /// Adds points. Ignored if the attempt has not begun.

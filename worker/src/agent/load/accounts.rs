@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bonfire_launch::files::entries_in;
 use bonfire_launch::python::install_module;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -38,11 +39,7 @@ impl Loaders {
             own,
             by_account: BTreeMap::new(),
         };
-        for entry in std::fs::read_dir(loaders.accounts_folder())
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
+        for entry in entries_in(&loaders.accounts_folder()) {
             if let Err(error) = loaders.open(&entry.file_name().to_string_lossy(), has_unsent) {
                 tracing::warn!(path = %entry.path().display(), %error, "cannot look after the files of an account");
             }

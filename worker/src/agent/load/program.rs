@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::dataset::{BlobRef, total_bytes};
 use bonfire_domain::messages::order::{Activity, StartOrder};
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{Program, Spec, SweepKind};
 use bonfire_runtime::protocol::frames::{LocalBlob, LocalProgram};
 use bonfire_runtime::protocol::spool::metrics_file;
 
-use super::{Loader, from_data_error, total_bytes};
+use super::{Loader, from_data_error};
 use crate::agent::blobs::cache::{Cache, Pin};
 use crate::agent::blobs::on_cache;
 use crate::agent::proxy::Proxy;

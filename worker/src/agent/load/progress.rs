@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::AttemptId;
 use bonfire_domain::messages::order::{Activity, Loading};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// An attempt reports no progress until it has been loading for this long.
 const SHOWN_AFTER: Duration = Duration::from_millis(500);
@@ -66,7 +66,7 @@ impl LoadProgress {
     ///
     /// - `total`: in the unit of the activity; 0 if it is not known.
     pub fn begin(&self, activity: Activity, total: u64) -> Stage {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let number = state.next_stage;
         state.next_stage += 1;
         state
@@ -78,11 +78,11 @@ impl LoadProgress {
     }
 
     pub fn status(&self) -> Option<StageStatus> {
-        self.lock().stages.values().next().copied()
+        self.0.lock().stages.values().next().copied()
     }
 
     pub fn report(&self, id: AttemptId) -> Option<Loading> {
-        if self.lock().began.elapsed() < SHOWN_AFTER {
+        if self.0.lock().began.elapsed() < SHOWN_AFTER {
             return None;
         }
 
@@ -101,16 +101,12 @@ impl LoadProgress {
 
     /// Records progress that no stage counts.
     pub fn touch(&self) {
-        self.lock().last_change = Instant::now();
+        self.0.lock().last_change = Instant::now();
     }
 
     /// The time since the last progress.
     pub fn stalled_for(&self) -> Duration {
-        self.lock().last_change.elapsed()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, LoadingState> {
-        self.0.lock()
+        self.0.lock().last_change.elapsed()
     }
 }
 
@@ -137,7 +133,7 @@ impl Stage {
     }
 
     fn change(&self, change: impl FnOnce(&mut StageStatus)) {
-        let mut state = self.progress.lock();
+        let mut state = self.progress.0.lock();
         state.last_change = Instant::now();
         if let Some(status) = state.stages.get_mut(&self.number) {
             change(status);
@@ -147,6 +143,6 @@ impl Stage {
 
 impl Drop for Stage {
     fn drop(&mut self) {
-        self.progress.lock().stages.remove(&self.number);
+        self.progress.0.lock().stages.remove(&self.number);
     }
 }

@@ -3,7 +3,7 @@
 
 use bonfire_data::Order;
 use bonfire_domain::dataset::{
-    BlobRef, DatasetFile, Embedded, Encoding, Preparation, PreparedManifest,
+    BlobRef, DatasetFile, Embedded, Encoding, Preparation, PreparedManifest, total_bytes,
 };
 use bonfire_domain::messages::order::StartOrder;
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
@@ -15,7 +15,7 @@ use bonfire_runtime::protocol::specs::with_parameters;
 
 use super::folds::lacking_class;
 use super::pretrained::StoredPieces;
-use super::{Loader, from_data_error, read_manifest, total_bytes};
+use super::{Loader, from_data_error, read_manifest};
 use crate::agent::blobs::cache::{Cache, Pin, share_for_rows};
 use crate::agent::blobs::fetcher::FetchError;
 use crate::agent::blobs::on_cache;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use bonfire_domain::model::outputs::{Links, RankPart, UNSTORED, link_target};
+use bonfire_launch::files::paths_in;
 use bonfire_runtime::protocol::spool::{
     CHUNKS_PREFIX, FURTHER_RIVALS, HOME, Listing, RIVAL, SAVES, SHARDS, Version, checkpoint_names,
     checkpoint_sources, final_versions, guest_lock, is_numbered, saved_files, sent_files, stamp_of,
@@ -369,12 +370,7 @@ pub(super) fn is_cache(folder: &Path, inner: &[PathBuf]) -> bool {
 
 /// The paths in a folder; none if the folder cannot be read.
 pub(super) fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let paths: Vec<PathBuf> = fs::read_dir(folder)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
-        .collect();
+    let paths: Vec<PathBuf> = paths_in(folder).collect();
     paths.into_iter()
 }
 

@@ -6,7 +6,6 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::model::outputs::{
     FileDetails, FileManifest, FileSet, Links, ManifestFile, PackedFiles,
@@ -226,9 +225,6 @@ impl OutputUploader {
             buffer.clear();
         }
 
-        Ok(BlobRef {
-            digest: Digest(*hasher.finalize().as_bytes()),
-            bytes: hasher.count(),
-        })
+        Ok(BlobRef::hashed(&hasher))
     }
 }

@@ -99,10 +99,7 @@ pub fn decide_end(evidence: Evidence<'_>) -> AttemptEnd {
 fn quote(lines: &[String]) -> String {
     let from = lines.len().saturating_sub(LAST_LINES);
     let text = lines[from..].join("\n");
-    let mut cut = text.len().saturating_sub(QUOTE_BYTES_MAX);
-    while !text.is_char_boundary(cut) {
-        cut += 1;
-    }
+    let cut = text.ceil_char_boundary(text.len().saturating_sub(QUOTE_BYTES_MAX));
     text[cut..].to_owned()
 }
 

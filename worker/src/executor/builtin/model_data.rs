@@ -5,7 +5,6 @@
 //! workers. Each worker computes the gradients of some of the shards.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,6 +20,7 @@ use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Spec;
 use bonfire_domain::validate::{batches_per_epoch, outputs_of, validate_prepared};
 use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::protocol::ends::io_failure;
 use bonfire_runtime::protocol::frames::{LocalBlob, LocalData, RemoteData};
 
 use super::batches;
@@ -181,7 +181,7 @@ impl ModelData {
             Some(part) => Loader::start_remote(part, Some(self.order), self.augmenter, plan),
             None => Loader::start(Arc::clone(&self.prepared), self.order, self.augmenter, plan),
         };
-        loader.map_err(cannot_start)
+        loader.map_err(io_failure("cannot start the loader"))
     }
 
     pub(super) fn rows(&self, split: EvalSplit) -> u64 {
@@ -233,7 +233,7 @@ impl ModelData {
             Some(part) => Loader::start_remote(part, None, None, requests.clone()),
             None => Loader::start_stored(Arc::clone(&self.prepared), read, requests.clone()),
         };
-        let mut loader = loader.map_err(cannot_start)?;
+        let mut loader = loader.map_err(io_failure("cannot start the loader"))?;
 
         Ok(requests.map(move |_| {
             batches::wait(&mut loader, || trial.continue_evaluation())?;
@@ -259,10 +259,6 @@ fn open_remote(
 
     let cached = by_digest(&source.cached);
     Ok(remote_part.with_cache(|digest| cached.get(digest).cloned()))
-}
-
-fn cannot_start(error: io::Error) -> AttemptEnd {
-    failed(Failure::Io, format!("cannot start the loader: {error}"))
 }
 
 /// The batches of a step, counted from the start of the training. An epoch has `steps` steps and

@@ -22,6 +22,7 @@ use bonfire_engine::{
     UnreadPasses, build, rescale_values,
 };
 use bonfire_runtime::executor::trial::Trial;
+use bonfire_runtime::protocol::ends::io_failure;
 use bonfire_runtime::protocol::frames::LocalData;
 
 use super::batches;
@@ -484,12 +485,8 @@ fn read_pretrained_weights(data: &LocalData) -> Result<bytes::Bytes, AttemptEnd>
         return Ok(bytes::Bytes::new());
     };
     let map = std::fs::File::open(path).and_then(|file| bonfire_data::map_blob(&file));
-    map.map(bytes::Bytes::from_owner).map_err(|e| {
-        failed(
-            Failure::Io,
-            format!("cannot read the pretrained weights: {e}"),
-        )
-    })
+    map.map(bytes::Bytes::from_owner)
+        .map_err(io_failure("cannot read the pretrained weights"))
 }
 
 /// The trainer of a trial on several workers, which exchange gradients.

@@ -15,7 +15,7 @@ use bonfire_domain::dataset::{BlobRef, DatasetManifest, Preparation, PreparedMan
 use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Separate;
 use bonfire_runtime::executor::outbox::Outbox;
-use bonfire_runtime::protocol::ends::damaged_dataset;
+use bonfire_runtime::protocol::ends::{damaged_dataset, io_failure};
 use bonfire_runtime::protocol::frames::{BlobSocket, ExecutorMessage, PrepareOrder};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
@@ -60,7 +60,7 @@ pub fn run(order: &PrepareOrder, outbox: &Outbox) -> Result<String, AttemptEnd> 
     let pool = rayon::ThreadPoolBuilder::new()
         .num_threads(order.threads)
         .build()
-        .map_err(|e| failed(Failure::Io, format!("cannot start a thread: {e}")))?;
+        .map_err(io_failure("cannot start a thread"))?;
     pool.install(|| documents.run(order, outbox, &mut progress))
 }
 

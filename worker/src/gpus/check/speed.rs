@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use bonfire_domain::Digest;
 use bonfire_domain::dataset::{BlobRef, InputShape};
 use bonfire_domain::network::{Architecture, Bert, ImagePreprocessing, Network, Resnet};
 use bonfire_domain::spec::{DeviceSpec, ModelSpec, Precision};
@@ -128,10 +127,7 @@ impl SpeedTest {
             model.network = Some(Box::new(Network {
                 source: None,
                 license: None,
-                weights: BlobRef {
-                    digest: Digest::of(&weights),
-                    bytes: weights.len() as u64,
-                },
+                weights: BlobRef::of(&weights),
                 tokenizer: None,
                 features_in_bf16: false,
                 architecture,

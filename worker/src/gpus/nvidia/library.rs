@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 const FILE: &str = "libnvidia-ml.so.1";
 
@@ -50,7 +50,7 @@ pub(super) fn reload_if_replaced() {
 /// Opens a session. `None` if this machine has no usable library.
 #[allow(unsafe_code)]
 pub(super) fn open() -> Result<Option<Arc<Nvml>>, String> {
-    let mut library = lock();
+    let mut library = LIBRARY.lock();
     if MUST_RELOAD.swap(false, Ordering::AcqRel) {
         library.session = None;
         library.loaded = None;
@@ -76,7 +76,7 @@ pub(super) fn open() -> Result<Option<Arc<Nvml>>, String> {
 
 /// Records whether a GPU is broken. Caches the session for further queries if no GPU is broken.
 pub(super) fn cache_session(session: Arc<Nvml>, device: &str, is_broken: bool) {
-    let mut library = lock();
+    let mut library = LIBRARY.lock();
     if is_broken {
         library.broken.insert(device.to_owned());
     } else {
@@ -86,8 +86,4 @@ pub(super) fn cache_session(session: Arc<Nvml>, device: &str, is_broken: bool) {
     // If `loaded` is `None`, opening another session has failed since this session began.
     let may_cache = library.broken.is_empty() && library.loaded.is_some();
     library.session = may_cache.then_some(session);
-}
-
-fn lock() -> MutexGuard<'static, Library> {
-    LIBRARY.lock()
 }

@@ -1,8 +1,6 @@
 //! Decides what still depends on versions of a dataset. Here, the "users" of a dataset are these
 //! dependents, not people. No I/O.
 
-use std::fmt;
-
 use bonfire_domain::dataset::parse_version;
 use bonfire_domain::leader::retraining::Retraining;
 use bonfire_domain::{Cluster, Digest};
@@ -11,30 +9,23 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 /// Something that needs a dataset, with its name.
-#[derive(Debug, PartialEq, Eq, Serialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, derive_more::Display)]
 #[serde(tag = "kind", content = "name", rename_all = "snake_case")]
 pub(in crate::api::http) enum DatasetDependent {
+    #[display("the sweep {_0}")]
     Sweep(String),
+    #[display("the feature view {_0}")]
     FeatureView(String),
     /// A dataset whose next update continues from these rows.
+    #[display("the next update of the dataset {_0}")]
     Dataset(String),
     /// A deployment that retrains on the dataset after an alert, or needs the dataset to compare
     /// the new model.
+    #[display("the deployment {_0}")]
     Deployment(String),
     /// A version of a registered model that looks up features.
+    #[display("the registered model {_0}")]
     Model(String),
-}
-
-impl fmt::Display for DatasetDependent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            DatasetDependent::Sweep(name) => write!(f, "the sweep {name}"),
-            DatasetDependent::FeatureView(name) => write!(f, "the feature view {name}"),
-            DatasetDependent::Dataset(name) => write!(f, "the next update of the dataset {name}"),
-            DatasetDependent::Deployment(name) => write!(f, "the deployment {name}"),
-            DatasetDependent::Model(name) => write!(f, "the registered model {name}"),
-        }
-    }
 }
 
 /// Versions of a dataset that are to be deleted.

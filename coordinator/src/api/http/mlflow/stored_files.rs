@@ -40,10 +40,7 @@ pub(super) async fn upload(
 
     file.flush().await.map_err(StoreFault::unavailable)?;
     file.rewind().await.map_err(StoreFault::unavailable)?;
-    let blob = BlobRef {
-        digest: Digest(*hasher.finalize().as_bytes()),
-        bytes: hasher.count(),
-    };
+    let blob = BlobRef::hashed(&hasher);
     store.put_file(Area::Files, blob, file).await?;
     Ok(Ok(blob))
 }

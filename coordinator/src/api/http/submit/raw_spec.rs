@@ -111,11 +111,7 @@ fn pin_file_versions(spec: &mut Spec, library: &Library) -> Result<(), Vec<Probl
     if let Some(program) = &mut spec.program {
         program.data_files.extend(versions);
     }
-    if problems.is_empty() {
-        Ok(())
-    } else {
-        Err(problems)
-    }
+    problems.is_empty().ok_or(problems)
 }
 
 /// Finds the dataset version for `NAME` or `NAME@VERSION`. The name must be complete, but a prefix

@@ -8,12 +8,13 @@
 use std::collections::BTreeMap;
 
 use bonfire_mlflow::{Failure, names};
+use bonfire_records::Pair;
 use tokio::task::spawn_blocking;
 
 use super::progress::RunProgress;
 use crate::controllers::mlflow::bodies::Batch;
 use crate::controllers::mlflow::description::{RUN_KEY_TAG, RunDescription, STATE_TAG};
-use crate::controllers::mlflow::known_run::{KnownRun, pair};
+use crate::controllers::mlflow::known_run::KnownRun;
 use crate::controllers::mlflow::run::StoredValues;
 use crate::controllers::mlflow::server::Server;
 use crate::tracking::tracker::Points;
@@ -79,9 +80,9 @@ async fn replace_if(
         server.set_status(&known.id, "KILLED", wanted.ended).await?;
         let batch = Batch {
             tags: vec![
-                pair("mlflow.runName", &format!("{} ({REPLACED})", wanted.name)),
-                pair(STATE_TAG, REPLACED),
-                pair(RUN_KEY_TAG, REPLACED),
+                Pair::new("mlflow.runName", &format!("{} ({REPLACED})", wanted.name)),
+                Pair::new(STATE_TAG, REPLACED),
+                Pair::new(RUN_KEY_TAG, REPLACED),
             ],
             ..Batch::default()
         };

@@ -86,12 +86,7 @@ pub async fn bring_up_to_date(client: &Client, view: &View) -> Result<DatasetMan
         }
         let reads = uses
             .iter()
-            .map(|(name, columns)| {
-                (
-                    name.clone(),
-                    columns.iter().cloned().collect::<Vec<String>>(),
-                )
-            })
+            .map(|(name, columns)| (name.clone(), columns.iter().cloned().collect()))
             .collect();
         let dataset = match sources.first().filter(|_| view.dataset.is_some()) {
             // The view shares the files of its dataset.
@@ -179,7 +174,7 @@ fn all_columns(view: &View, name: &str, datasets: &[DatasetDocument]) -> Result<
             )]));
         }
     };
-    let hint = format!("it has {}", text::cut(&columns.join(", "), 200));
+    let hint = format!("it has {}", text::list(&columns));
     Err(Error::invalid(format!("{}: the dataset {name} {problem}", view.name)).hint(hint))
 }
 
@@ -190,14 +185,11 @@ fn missing_column<'a>(view: &'a View, names: &[String]) -> Option<&'a String> {
 }
 
 fn list_datasets(datasets: &[DatasetDocument]) -> String {
-    let names: Vec<&str> = datasets.iter().map(|d| d.name.as_str()).collect();
-    if names.is_empty() {
+    if datasets.is_empty() {
         "there are no datasets yet".to_owned()
     } else {
-        format!(
-            "there are the datasets {}",
-            text::cut(&names.join(", "), 200)
-        )
+        let names = text::list(datasets.iter().map(|dataset| &dataset.name));
+        format!("there are the datasets {names}")
     }
 }
 

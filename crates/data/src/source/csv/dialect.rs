@@ -4,6 +4,7 @@
 use std::io::Read;
 
 use csv::{ReaderBuilder, StringRecord};
+use itertools::Itertools;
 
 use super::blanks::SingleBlanks;
 use super::first_row::is_number;
@@ -58,19 +59,12 @@ impl Dialect {
             Some(one) => std::slice::from_ref(one),
             None => &DELIMITERS,
         };
-        let mut best: Option<(f64, u8, Vec<Vec<String>>)> = None;
-
-        for candidate in candidates {
+        let scored = candidates.iter().map(|candidate| {
             let rows = rows(text, is_all, *candidate, has_escapes);
-            let score = regularity(&rows);
-            if best
-                .as_ref()
-                .is_none_or(|(best_score, _, _)| score > *best_score)
-            {
-                best = Some((score, *candidate, rows));
-            }
-        }
-
+            (regularity(&rows), *candidate, rows)
+        });
+        // The first of equally regular candidates wins.
+        let best = scored.reduce(|best, next| if next.0 > best.0 { next } else { best });
         let (_, found, rows) = best.unwrap_or((0.0, b',', Vec::new()));
         let split = |delimiter, mut rows: Vec<Vec<String>>| {
             let preamble_rows = if finds_titles {
@@ -234,10 +228,7 @@ fn regularity(rows: &[Vec<String>]) -> f64 {
 
 /// The most common number of values per row; the larger one if there is a tie.
 pub(super) fn common_width(rows: &[Vec<String>]) -> usize {
-    let mut counts = std::collections::BTreeMap::new();
-    for row in rows {
-        *counts.entry(row.len()).or_insert(0) += 1;
-    }
+    let counts = rows.iter().counts_by(Vec::len);
     let most = counts
         .into_iter()
         .max_by_key(|(width, count)| (*count, *width));

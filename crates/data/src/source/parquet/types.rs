@@ -109,15 +109,11 @@ fn kind_of(kind: &DataType) -> Option<ColumnKind> {
         | DataType::Time64(_)
         | DataType::Duration(_) => Some(ColumnKind::Numeric),
         number if number.is_numeric() => Some(ColumnKind::Numeric),
-        DataType::Boolean | DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => {
-            Some(ColumnKind::Categorical)
-        }
+        DataType::Boolean => Some(ColumnKind::Categorical),
+        kind if kind.is_string() => Some(ColumnKind::Categorical),
         DataType::Dictionary(_, value) => kind_of(value),
         // Bytes are text or images. Lists are images if all have the same length.
-        DataType::Binary
-        | DataType::LargeBinary
-        | DataType::BinaryView
-        | DataType::FixedSizeBinary(_) => None,
+        kind if kind.is_binary() => None,
         DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _)
             if item.data_type().is_numeric() =>
         {

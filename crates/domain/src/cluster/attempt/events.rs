@@ -22,7 +22,7 @@ impl Sweep {
             Verdict::Continue | Verdict::Pause => return None,
         };
         let trial = self.live_mut(number).ok()?;
-        if !matches!(trial.stop_request, None | Some(StopRequest::Yield)) {
+        if trial.is_ending() {
             return None;
         }
 

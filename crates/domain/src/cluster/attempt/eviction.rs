@@ -78,9 +78,8 @@ impl Trial {
 
     fn evictions_without_progress(&self, resumable_step: u64) -> usize {
         let is_eviction = |record: &&AttemptRecord| {
-            let end = record.ended.as_ref().map(|(_, end)| end);
             record.from_step == resumable_step
-                && matches!(end, Some(AttemptEnd::Failed { failure, .. }) if *failure == Failure::Evicted)
+                && matches!(record.outcome(), Some(AttemptEnd::Failed { failure, .. }) if *failure == Failure::Evicted)
         };
         self.history.iter().filter(is_eviction).count()
     }

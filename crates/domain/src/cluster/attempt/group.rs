@@ -54,10 +54,8 @@ impl Cluster {
     /// Without this check, a member that joined too late would train again, alone, from the
     /// checkpoint that it started with.
     pub(crate) fn has_only_idle_members(&self, id: AttemptId) -> bool {
-        let record = self.current(id).and_then(|trial| trial.history.last());
-        let end = record.and_then(|record| record.ended.as_ref());
         self.sweep(id.trial.sweep).is_some_and(is_elastic_model)
-            && matches!(end, Some((_, AttemptEnd::Reached)))
+            && self.current(id).is_some_and(Trial::ended_at_target)
     }
 
     /// Adds a worker to an attempt that can use more workers.
@@ -124,9 +122,7 @@ impl Cluster {
     /// and left.
     pub(in crate::cluster) fn interrupt(&mut self, id: AttemptId, at: WallMs) -> Outcome {
         let is_unfinished = self.current(id).is_some_and(|trial| {
-            matches!(trial.stop_request, None | Some(StopRequest::Yield))
-                && trial.epochs() < trial.target_epoch
-                && !trial.is_failing()
+            !trial.is_ending() && trial.epochs() < trial.target_epoch && !trial.is_failing()
         });
         if is_unfinished {
             let trial = self.sweep_mut(id.trial.sweep)?.live_mut(id.trial.number)?;

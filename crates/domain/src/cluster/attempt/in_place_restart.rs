@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, Outcome, StrandedAttempt, Sweep, SweepState, Trial, TrialState};
@@ -290,15 +291,10 @@ impl Sweep {
                 .unwrap_or("its worker was stopped or drained, or its slot was needed");
             reason += &format!("the job was interrupted on {} ({cause}). ", last.worker);
         } else {
-            let names: Vec<&str> = interruption
-                .stranded_on
-                .values()
-                .map(String::as_str)
-                .collect();
             reason += &format!(
                 "the job may still run on the lost worker {}, and two copies would write to the same files. \
                  Wait until that worker is back, or make sure that the job has ended there. ",
-                names.join(" and ")
+                interruption.stranded_on.values().join(" and ")
             );
         }
 

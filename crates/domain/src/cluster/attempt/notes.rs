@@ -98,11 +98,7 @@ impl Cluster {
         let Some(trial) = sweep.live_trial(number) else {
             return;
         };
-        let Some(record) = trial
-            .history
-            .iter()
-            .find(|record| record.attempt.without_member() == attempt)
-        else {
+        let Some(record) = trial.record_of(attempt) else {
             return;
         };
         if trial.state.is_terminal() || sweep.is_excused(number, attempt) {

@@ -8,9 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::storage::outputs::FINISHED_WHILE_LOST;
-use crate::cluster::{
-    AttemptRecord, Cluster, Observation, Outcome, StopRequest, Sweep, SweepState, TrialState,
-};
+use crate::cluster::{AttemptRecord, Cluster, Observation, Outcome, Sweep, SweepState, TrialState};
 use crate::id::{Attempt, AttemptId, TrialId, WallMs};
 use crate::messages::effect::{Effect, Refusal};
 use crate::model::fault::{AttemptEnd, LostCause};
@@ -128,11 +126,9 @@ impl Sweep {
         let is_exempt = self.spec.runs_in_place() || self.spec.is_server();
         let is_open = matches!(self.state, SweepState::Running | SweepState::Paused)
             && !trial.state.is_terminal()
-            && matches!(trial.stop_request, None | Some(StopRequest::Yield));
-        let was_lost = matches!(
-            first.ended,
-            Some((_, AttemptEnd::Lost(LostCause::WorkerGone)))
-        ) && !self.is_overruled(trial.number, first.attempt);
+            && !trial.is_ending();
+        let was_lost = first.outcome() == Some(&AttemptEnd::Lost(LostCause::WorkerGone))
+            && !self.is_overruled(trial.number, first.attempt);
         let has_old_program = self
             .program_replaced
             .is_some_and(|replaced| first.started < replaced);

@@ -31,7 +31,7 @@ impl Cluster {
         let members: Vec<(AttemptId, Place)> = ids.zip(self.places_of(id)).collect();
         let is_on_one_worker = members.iter().all(|(_, place)| place.worker == worker);
         // A pause or a drain (`Yield`) only asks for the slot, so the attempt may go on after it.
-        let may_continue = matches!(trial.stop_request, None | Some(StopRequest::Yield));
+        let may_continue = !trial.is_ending();
         // A member that ended earlier may already have recorded how the attempt ends.
         let is_undecided = may_continue && trial.history.last()?.ended.is_none();
         let settings = self.fixed_settings(id)?;
@@ -77,10 +77,10 @@ impl Cluster {
         let Some(trial) = sweep.and_then(|sweep| sweep.live_trial(id.trial.number)) else {
             return false;
         };
-        let end = trial.history.last().and_then(|last| last.ended.as_ref());
+
         matches!(trial.state, TrialState::Pending | TrialState::Paused)
             && trial.attempt == id.attempt.without_member()
-            && matches!(end, Some((_, AttemptEnd::Lost(LostCause::WorkerGone))))
+            && trial.last_end() == Some(&AttemptEnd::Lost(LostCause::WorkerGone))
     }
 
     /// Undoes the loss of an attempt. A cordon only prevents new starts, so it does not prevent

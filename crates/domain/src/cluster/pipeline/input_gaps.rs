@@ -81,12 +81,9 @@ impl Sweep {
         for record in attempts.continued() {
             // After any other end, the worker has stored the files before it reported the end.
             let has_vanished = matches!(
-                record.ended,
-                Some((
-                    _,
-                    AttemptEnd::Lost(
-                        LostCause::WorkerGone | LostCause::NotRunning | LostCause::JobEnded
-                    )
+                record.outcome(),
+                Some(AttemptEnd::Lost(
+                    LostCause::WorkerGone | LostCause::NotRunning | LostCause::JobEnded
                 ))
             );
             let attempt = record.attempt.without_member();

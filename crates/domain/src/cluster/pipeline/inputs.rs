@@ -195,8 +195,7 @@ impl Cluster {
         let mut inputs = BTreeMap::new();
         for source in step.spec.step.sources() {
             let sweep = self
-                .sweep_named(source.sweep)
-                .and_then(|id| self.sweep(id))
+                .sweep_by_name(source.sweep)
                 .ok_or_else(|| format!("{} was deleted", source.sweep))?;
             let (input, warnings) = self.input_from(sweep, InputRequest::of(&step.spec, source))?;
             for (topic, text) in warnings {

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{AttemptRecord, Cluster, Sweep, Trial};
 use crate::id::{Attempt, AttemptId, TrialId};
-use crate::model::fault::AttemptEnd;
 use crate::model::outputs::UNCOPIED_OUTPUTS;
 
 /// Only recorded after [`Command::CheckInputs`](crate::messages::command::Command::CheckInputs).
@@ -33,9 +32,7 @@ pub(super) struct ResultAttempts<'a> {
 impl<'a> ResultAttempts<'a> {
     pub fn of(sweep: &'a Sweep, trial: &'a Trial) -> ResultAttempts<'a> {
         // In place, each attempt finds the files of the earlier attempts, and stores them again.
-        let last_end = trial.history.last().and_then(|last| last.ended.as_ref());
-        let has_all_files =
-            sweep.spec.runs_in_place() && matches!(last_end, Some((_, AttemptEnd::Reached)));
+        let has_all_files = sweep.spec.runs_in_place() && trial.ended_at_target();
         let chain = if has_all_files {
             [trial.attempt].into()
         } else {
@@ -56,7 +53,10 @@ impl<'a> ResultAttempts<'a> {
 
     /// False for an attempt that broke off, and whose work the next attempt has done again.
     pub fn contains(&self, attempt: Attempt) -> bool {
-        let is_broken = record_of(self.trial, attempt).is_some_and(AttemptRecord::failed_or_lost)
+        let is_broken = self
+            .trial
+            .record_of(attempt)
+            .is_some_and(AttemptRecord::failed_or_lost)
             || self.sweep.is_overruled(self.trial.number, attempt);
         self.chain.contains(&attempt) || (attempt >= self.first() && !is_broken)
     }
@@ -64,13 +64,8 @@ impl<'a> ResultAttempts<'a> {
     /// The attempts from which a later attempt has continued, as far as the history has them.
     pub fn continued(&self) -> impl Iterator<Item = &'a AttemptRecord> {
         let earlier = self.chain.range(..self.trial.attempt);
-        earlier.filter_map(|attempt| record_of(self.trial, *attempt))
+        earlier.filter_map(|attempt| self.trial.record_of(*attempt))
     }
-}
-
-fn record_of(trial: &Trial, attempt: Attempt) -> Option<&AttemptRecord> {
-    let mut records = trial.history.iter();
-    records.find(|record| record.attempt.without_member() == attempt)
 }
 
 impl Sweep {
@@ -83,14 +78,18 @@ impl Sweep {
 
         // Without a record, it is the newest attempt that began at an earlier step. An attempt that
         // is no longer in the history may be that attempt.
-        let from_step = record_of(trial, attempt).map_or(u64::MAX, |record| record.from_step);
+        let from_step = trial
+            .record_of(attempt)
+            .map_or(u64::MAX, |record| record.from_step);
         if from_step == 0 {
             return None;
         }
         let mut earlier = (1..attempt.0).rev().map(Attempt);
         earlier.find(|earlier| {
             !self.is_overruled(trial.number, *earlier)
-                && record_of(trial, *earlier).is_none_or(|record| record.from_step < from_step)
+                && trial
+                    .record_of(*earlier)
+                    .is_none_or(|record| record.from_step < from_step)
         })
     }
 

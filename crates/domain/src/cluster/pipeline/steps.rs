@@ -12,6 +12,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::inputs::Input;
+use crate::cluster::sweep::edit::read_spec;
 use crate::cluster::{Cluster, Outcome, Sweep, SweepState};
 use crate::id::{Digest, SweepId, TrialId, WallMs};
 use crate::messages::command::NewStep;
@@ -166,11 +167,7 @@ impl Cluster {
     }
 
     pub(in crate::cluster) fn new_step(&self, spec: &Spec) -> Result<StepState, Refusal> {
-        let find = |name: &str| {
-            self.sweep_named(name)
-                .and_then(|id| self.sweep(id))
-                .ok_or(Refusal::NoSuchSweep)
-        };
+        let find = |name: &str| self.sweep_by_name(name).ok_or(Refusal::NoSuchSweep);
         let mut step = StepState::default();
         for (_, name) in spec.step.predecessors() {
             step.predecessors.insert(find(name)?.id, None);
@@ -283,9 +280,7 @@ impl Cluster {
     ) -> Outcome {
         self.library.check_versions([dataset])?;
         let sweep = self.sweep_mut(id)?;
-        let spec = Spec::from_canonical(text).map_err(|error| Refusal::SpecUnreadable {
-            problem: error.to_string(),
-        })?;
+        let spec = read_spec(text)?;
         let old_blobs = sweep.spec.blobs();
         let new_blobs = spec.blobs();
         let is_awaited =

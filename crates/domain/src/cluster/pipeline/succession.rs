@@ -18,7 +18,7 @@ use crate::messages::command::{NewStep, StepAction, StepOrigin, SweepAction, Tri
 use crate::messages::effect::{Effect, Refusal};
 use crate::model::step_files::{FileRecord, FileReport};
 use crate::model::step_settings::Submitted;
-use crate::spec::{INPUTS, Spec};
+use crate::spec::INPUTS;
 
 /// What `--resume` needs to know of a sweep. Empty for the steps of version 0.5.0.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -210,7 +210,7 @@ impl Cluster {
     pub(crate) fn current_predecessors(&self, step: &Sweep) -> BTreeSet<(String, String)> {
         let named = step.spec.step.predecessors().into_iter();
         let named = named.filter_map(|(key, name)| {
-            let predecessor = self.sweep(self.sweep_named(name)?)?;
+            let predecessor = self.sweep_by_name(name)?;
             (!step.is_outdated_by(predecessor)).then(|| (key, name.to_owned()))
         });
         let equal = step.fingerprint.equal_inputs.iter();
@@ -277,7 +277,7 @@ impl Cluster {
             if current.contains(&(key.clone(), name.to_owned())) {
                 continue;
             }
-            let predecessor = &self.sweep(self.sweep_named(name)?)?.spec;
+            let predecessor = &self.sweep_by_name(name)?.spec;
             if predecessor.program.is_none() || predecessor.runs_in_place() {
                 return None;
             }
@@ -325,12 +325,7 @@ impl Cluster {
         if !sweep.state.is_terminal() {
             return self.edit(id, before, text, at);
         }
-        if Digest::of(sweep.spec_text.as_bytes()) != before {
-            return Err(Refusal::SpecChanged);
-        }
-        let spec = Spec::from_canonical(text).map_err(|error| Refusal::SpecUnreadable {
-            problem: error.to_string(),
-        })?;
+        let spec = sweep.read_edited_spec(before, text)?;
         sweep.apply_edited_spec(spec, index);
         Ok(vec![])
     }
@@ -457,7 +452,7 @@ impl Cluster {
             .step
             .sources()
             .filter_map(|source| {
-                let predecessor = self.sweep(self.sweep_named(source.sweep)?)?;
+                let predecessor = self.sweep_by_name(source.sweep)?;
                 Some((source.key(), predecessor.id, predecessor.ended))
             })
             .collect();

@@ -40,7 +40,7 @@ impl Cluster {
     }
 
     fn import_from(&self, spec: &Spec, name: &str) -> Result<EarlierSweep, Refusal> {
-        let Some(sweep) = self.sweep_named(name).and_then(|id| self.sweep(id)) else {
+        let Some(sweep) = self.sweep_by_name(name) else {
             return Err(Refusal::NoSuchSource {
                 name: name.to_owned(),
             });

@@ -40,16 +40,22 @@ impl Sweep {
             return None;
         }
 
-        let candidate = |trial: &Trial| {
-            let values = self.objective_values(trial)?;
-            self.may_be_on_front(trial)
-                .then_some((trial.number, values))
-        };
-        let candidates: Vec<(u32, Vec<f64>)> =
-            self.trials().iter().filter_map(|t| candidate(t)).collect();
-        let values: Vec<&[f64]> = candidates.iter().map(|(_, values)| &values[..]).collect();
+        let front = self.front_among(self.trials().iter().map(|trial| &**trial));
+        Some(front.into_iter().collect())
+    }
+
+    /// Returns the numbers of those `trials` that no other one of them dominates.
+    pub(in crate::cluster) fn front_among<'a>(
+        &self,
+        trials: impl Iterator<Item = &'a Trial>,
+    ) -> Vec<u32> {
+        let (numbers, values): (Vec<u32>, Vec<Vec<f64>>) = trials
+            .filter(|trial| self.may_be_on_front(trial))
+            .filter_map(|trial| Some((trial.number, self.objective_values(trial)?)))
+            .unzip();
+        let values: Vec<&[f64]> = values.iter().map(Vec::as_slice).collect();
         let front = bonfire_search::front(&self.spec.goals(), &values).into_iter();
-        Some(front.map(|i| candidates[i].0).collect())
+        front.map(|index| numbers[index]).collect()
     }
 
     pub(in crate::cluster) fn may_be_on_front(&self, trial: &Trial) -> bool {

@@ -264,6 +264,12 @@ impl Sweep {
         Some((value, first.number))
     }
 
+    /// Returns the trial that `best_trial` names.
+    pub(crate) fn winner(&self) -> Option<Cow<'_, Trial>> {
+        let (_, number) = self.best_trial()?;
+        self.trial(number)
+    }
+
     /// [`Ranking::of`] for a single trial.
     pub fn standing(&self, trial: &Trial) -> Standing {
         Ranking::new(self).of(trial)

@@ -100,15 +100,14 @@ impl Library {
 
     /// Removes the artifacts of a deleted sweep.
     pub(in crate::cluster) fn remove_artifacts(&mut self, sweep: SweepId) {
-        let mut removed = Vec::new();
-        self.artifacts.retain(|trial, artifacts| {
-            let is_removed = trial.sweep == sweep;
-            if is_removed {
-                removed.extend(artifacts.values().map(|artifact| artifact.blob.digest));
+        for (_, artifacts) in self
+            .artifacts
+            .extract_if(.., |trial, _| trial.sweep == sweep)
+        {
+            for artifact in artifacts.values() {
+                self.blobs.release(&[artifact.blob.digest]);
             }
-            !is_removed
-        });
-        self.blobs.release(&removed);
+        }
     }
 }
 

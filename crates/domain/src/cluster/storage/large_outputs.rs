@@ -13,6 +13,7 @@ use crate::cluster::{Cluster, Sweep, Trial, TrialState};
 use crate::dataset::BlobRef;
 use crate::id::{AttemptId, Digest, SweepId, WallMs};
 use crate::spec::TrialValue;
+use crate::text::list_first;
 
 /// Maximum number of notes of a trial.
 pub const NOT_KEPT_NOTES_MAX: usize = 8;
@@ -38,16 +39,7 @@ pub fn not_kept_note(reason: &str, names: &[String]) -> String {
 
 /// Lists the first names, and says how many more names there are.
 pub fn list_names(names: &[String]) -> String {
-    let shown: Vec<String> = names
-        .iter()
-        .take(NAMES_MAX)
-        .map(|name| name.escape_debug().to_string())
-        .collect();
-    let more = match names.len().saturating_sub(NAMES_MAX) {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    format!("{}{more}", shown.join(", "))
+    list_first(names.iter().map(|name| name.escape_debug()), NAMES_MAX)
 }
 
 impl LargeOutputs {

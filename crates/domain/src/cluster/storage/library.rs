@@ -112,13 +112,7 @@ impl Library {
         let version = manifest.version;
         if !self.versions.contains_key(&version) {
             let digests: Vec<Digest> = manifest.files.iter().map(|f| f.blob.digest).collect();
-            let marked_blobs = self.blobs.marked_among(&digests);
-            if !marked_blobs.is_empty() {
-                return Err(Refusal::BeingDeleted {
-                    chunks: marked_blobs.len() as u32,
-                });
-            }
-            self.blobs.add_references(&digests);
+            self.blobs.try_add_references(&digests)?;
             self.versions.insert(version, text.into());
         }
 
@@ -221,13 +215,11 @@ impl Library {
         };
         if !self.prepared.contains_key(&key) && manifest.key == key {
             let digests: Vec<Digest> = manifest.blobs().map(|blob| blob.digest).collect();
-            // One of the manifest's files is being deleted. The worker will find that the key is
+            // If one of the manifest's files is being deleted, the worker will find that the key is
             // unknown, and upload everything again.
-            if !self.blobs.marked_among(&digests).is_empty() {
-                return;
+            if self.blobs.try_add_references(&digests).is_ok() {
+                self.prepared.insert(key, text.into());
             }
-            self.blobs.add_references(&digests);
-            self.prepared.insert(key, text.into());
         }
     }
 

@@ -270,13 +270,6 @@ impl Sweep {
         named_by_steps: Vec<String>,
     ) -> AttemptFacts {
         let attempt = writer.id.attempt.without_member();
-        let record_of = |number: u32| {
-            trial
-                .history
-                .iter()
-                .find(|record| record.attempt.without_member().0 == number)
-        };
-
         let is_running = trial.is_current(attempt);
         // Only the first member reports values, so only that member can know that the trial has its
         // last value.
@@ -302,7 +295,8 @@ impl Sweep {
         let resumed_step = if self.is_overruled(trial.number, attempt) {
             None
         } else {
-            record_of(attempt.0 + 1)
+            trial
+                .record_of(Attempt(attempt.0 + 1))
                 .map(|next| next.from_step)
                 .filter(|step| *step > 0)
         };
@@ -315,7 +309,9 @@ impl Sweep {
         };
         let stored_entries: usize = sets.iter().map(|set| set.files.entries.len()).sum();
 
-        let is_broken = record_of(attempt.0).is_none_or(|record| record.failed_or_lost());
+        let is_broken = trial
+            .record_of(attempt)
+            .is_none_or(|record| record.failed_or_lost());
         let is_cancelled =
             trial.stop_request == Some(StopRequest::Cancel) || trial.state == TrialState::Cancelled;
 
@@ -380,10 +376,7 @@ impl Cluster {
             return Err(Refusal::NoSuchTrial);
         }
 
-        let is_lost = trial
-            .history
-            .last()
-            .is_some_and(|last| matches!(last.ended, Some((_, AttemptEnd::Lost(_)))));
+        let is_lost = matches!(trial.last_end(), Some(AttemptEnd::Lost(_)));
         let is_late = is_lost || trial.attempt != attempt.without_member();
 
         let is_new = |files: &FileSet| {

@@ -199,14 +199,7 @@ impl Sweep {
         if self.spec.other_objectives().is_empty() {
             return Vec::new();
         }
-        let points: Vec<(u32, Vec<f64>)> = holders
-            .iter()
-            .filter(|holder| self.may_be_on_front(holder.trial))
-            .filter_map(|holder| Some((holder.trial.number, self.objective_values(holder.trial)?)))
-            .collect();
-        let values: Vec<&[f64]> = points.iter().map(|(_, values)| &values[..]).collect();
-        let front = bonfire_search::front(&self.spec.goals(), &values).into_iter();
-        front.map(|index| points[index].0).collect()
+        self.front_among(holders.iter().map(|holder| holder.trial))
     }
 
     /// The trials that `search.confirm` has compared or may still compare (its candidates). Also

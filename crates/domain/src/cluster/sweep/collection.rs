@@ -138,6 +138,11 @@ impl Cluster {
         self.sweeps.names.get(name).copied()
     }
 
+    /// Like `sweep_named`, but returns the sweep itself.
+    pub(crate) fn sweep_by_name(&self, name: &str) -> Option<&Sweep> {
+        self.sweep(self.sweep_named(name)?)
+    }
+
     /// The sweep that was submitted with this request ID.
     pub fn sweep_requested(&self, request: u64) -> Option<&Sweep> {
         self.sweep(*self.sweeps.indexes.by_request.get(&request)?)

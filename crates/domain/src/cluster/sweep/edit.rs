@@ -5,6 +5,7 @@
 //! specs.
 
 use bonfire_search::Assignment;
+use itertools::Itertools;
 
 use crate::cluster::{Cluster, Outcome, StopRequest, Sweep, SweepState, Trial, TrialState};
 use crate::id::{Digest, LogIndex, SweepId, WallMs};
@@ -50,13 +51,10 @@ pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<Planne
         );
     }
 
-    let edit = sweep.spec.edit(overrides).map_err(|problems| {
-        problems
-            .iter()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join("\n")
-    })?;
+    let edit = sweep
+        .spec
+        .edit(overrides)
+        .map_err(|problems| problems.iter().join("\n"))?;
 
     let Edit {
         mut spec,
@@ -109,11 +107,11 @@ pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<Planne
             .retain(|point| find(point).is_none() && !is_next(point));
 
         changes.extend(next_points.iter().map(|point| {
-            let values: Vec<String> = point
+            let values = point
                 .iter()
                 .map(|(name, value)| format!("{name}={value}"))
-                .collect();
-            format!("the next trial to {}", values.join(" "))
+                .join(" ");
+            format!("the next trial to {values}")
         }));
 
         search.start.splice(..0, next_points);
@@ -131,6 +129,13 @@ pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<Planne
 
 fn is_same_point(a: &Assignment, b: &Assignment) -> bool {
     a.keys().eq(b.keys()) && a.values().zip(b.values()).all(|(a, b)| a.is_same(b))
+}
+
+/// Reads the canonical spec that a command carries.
+pub(in crate::cluster) fn read_spec(text: &str) -> Result<Spec, Refusal> {
+    Spec::from_canonical(text).map_err(|error| Refusal::SpecUnreadable {
+        problem: error.to_string(),
+    })
 }
 
 impl Cluster {
@@ -160,12 +165,7 @@ impl Cluster {
             return Err(Refusal::wrong_state(state, "edit the sweep"));
         }
 
-        if Digest::of(sweep.spec_text.as_bytes()) != before {
-            return Err(Refusal::SpecChanged);
-        }
-        let spec = Spec::from_canonical(text).map_err(|error| Refusal::SpecUnreadable {
-            problem: error.to_string(),
-        })?;
+        let spec = sweep.read_edited_spec(before, text)?;
         self.check_placement_edit(sweep, &spec)?;
         let withdrawn = self.decide_withdrawals(sweep, &spec)?;
 
@@ -267,10 +267,8 @@ impl Cluster {
         };
 
         let mut running: Vec<&Trial> = sweep
-            .running
-            .iter()
+            .running_trials()
             .rev()
-            .filter_map(|n| sweep.live_trial(*n))
             .filter(|t| t.stop_request.is_none())
             .collect();
 
@@ -286,6 +284,18 @@ impl Cluster {
 }
 
 impl Sweep {
+    /// Reads the spec of an edit. Refuses it if the sweep's spec no longer has the digest `before`.
+    pub(in crate::cluster) fn read_edited_spec(
+        &self,
+        before: Digest,
+        text: &str,
+    ) -> Result<Spec, Refusal> {
+        if Digest::of(self.spec_text.as_bytes()) != before {
+            return Err(Refusal::SpecChanged);
+        }
+        read_spec(text)
+    }
+
     pub(in crate::cluster) fn apply_edited_spec(&mut self, spec: Spec, index: LogIndex) {
         if let (Some(old), Some(new)) = (&self.spec.search, &spec.search) {
             let has_other_points = old.limit.trials != new.limit.trials

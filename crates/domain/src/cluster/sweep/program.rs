@@ -6,7 +6,7 @@ use crate::cluster::{Cluster, Sweep};
 use crate::dataset::BlobRef;
 use crate::id::{AttemptId, WallMs};
 use crate::messages::effect::Effect;
-use crate::model::fault::{AttemptEnd, Failure};
+use crate::model::fault::Failure;
 use crate::spec::Spec;
 
 /// A sweep gives up when this many trials have ended without reporting the objective, and no trial
@@ -96,14 +96,6 @@ impl Sweep {
 
 /// The worker's error message for a trial that failed because it never reported the objective.
 fn missing_objective_error(trial: &Trial) -> Option<&str> {
-    match &trial.history.last()?.ended {
-        Some((
-            _,
-            AttemptEnd::Failed {
-                failure: Failure::NoObjective,
-                detail,
-            },
-        )) if trial.state.is_terminal() => Some(detail),
-        _ => None,
-    }
+    let detail = trial.detail_of_failure(Failure::NoObjective)?;
+    trial.state.is_terminal().then_some(detail)
 }

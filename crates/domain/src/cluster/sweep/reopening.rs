@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, Outcome, Sweep, SweepState};
 use crate::id::{Digest, SweepId, WallMs};
 use crate::messages::effect::{Effect, Refusal};
 use crate::model::reason::Reason;
-use crate::spec::{SearchSpec, Spec};
+use crate::spec::SearchSpec;
 
 impl Cluster {
     pub(in crate::cluster) fn continue_sweep(
@@ -16,13 +16,10 @@ impl Cluster {
     ) -> Outcome {
         let index = self.applied;
         let sweep = self.sweep_mut(id)?;
-        if !sweep.state.is_terminal() || Digest::of(sweep.spec_text.as_bytes()) != before {
+        if !sweep.state.is_terminal() {
             return Err(Refusal::SpecChanged);
         }
-
-        let spec = Spec::from_canonical(text).map_err(|error| Refusal::SpecUnreadable {
-            problem: error.to_string(),
-        })?;
+        let spec = sweep.read_edited_spec(before, text)?;
         let refused = |problem: String| Err(Refusal::NotExtended { problem });
         let changes_seeds = sweep.spec.train.seeds != spec.train.seeds;
         let (Some(old), Some(new)) = (&sweep.spec.search, &spec.search) else {

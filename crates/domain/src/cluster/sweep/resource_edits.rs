@@ -74,11 +74,10 @@ impl Sweep {
         before: Digest,
         text: &str,
     ) -> Option<Spec> {
-        let spec = Spec::from_canonical(text).ok()?;
-        let is_current = Digest::of(self.spec_text.as_bytes()) == before;
+        let spec = self.read_edited_spec(before, text).ok()?;
         let affects_trials =
             !self.spec.has_same_placement(&spec) || self.spec.checkpoint != spec.checkpoint;
-        (is_current && spec.search == self.spec.search && affects_trials).then_some(spec)
+        (spec.search == self.spec.search && affects_trials).then_some(spec)
     }
 
     /// If `spec` changes the virtual shards (the parts into which each batch is split), marks the

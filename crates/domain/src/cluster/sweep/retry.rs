@@ -1,6 +1,7 @@
 //! Runs the failed trials of a sweep again, possibly with a corrected program.
 
 use super::SweepState;
+use crate::cluster::sweep::edit::read_spec;
 use crate::cluster::trial::TrialState;
 use crate::cluster::{Cluster, Outcome};
 use crate::id::{SweepId, TrialId, WallMs};
@@ -102,9 +103,7 @@ fn refused(problem: &str) -> Refusal {
 /// Replaces the program in `spec` with the program of the canonical spec `corrected`. The old
 /// program's data, and the settings that the scheduler depends on, are kept.
 fn replace_program(spec: &mut Spec, corrected: &str) -> Result<(), Refusal> {
-    let corrected = Spec::from_canonical(corrected).map_err(|error| Refusal::SpecUnreadable {
-        problem: error.to_string(),
-    })?;
+    let corrected = read_spec(corrected)?;
     let (Some(old), Some(mut new)) = (&mut spec.program, corrected.program) else {
         return Err(refused("only a command and its files can be replaced"));
     };

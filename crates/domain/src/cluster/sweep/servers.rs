@@ -71,6 +71,12 @@ impl Sweep {
             .union(&self.waiting)
             .filter_map(|number| self.live_trial(*number))
     }
+
+    /// Returns the running trials, in the order of their numbers.
+    pub(crate) fn running_trials(&self) -> impl DoubleEndedIterator<Item = &Trial> {
+        let numbers = self.running.iter();
+        numbers.filter_map(|number| self.live_trial(*number))
+    }
 }
 
 impl Trial {

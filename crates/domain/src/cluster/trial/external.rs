@@ -464,10 +464,7 @@ fn find_repetition(
             })
         }
         ClientReport::Failed { .. } => {
-            let (_, end) = trial.history.last()?.ended.as_ref()?;
-            let is_reported = |failure: &Failure| *failure == Failure::ReportedByClient;
-            let by_client =
-                matches!(end, AttemptEnd::Failed { failure, .. } if is_reported(failure));
+            let by_client = trial.detail_of_failure(Failure::ReportedByClient).is_some();
             (trial.state == TrialState::Failed && by_client).then_some(Repetition {
                 may_proceed: false,
                 is_recorded: true,

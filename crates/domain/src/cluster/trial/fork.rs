@@ -2,6 +2,7 @@
 //! the parent's checkpoint.
 
 use bonfire_search::{Assignment, Range, Value};
+use itertools::Itertools;
 
 use crate::spec::{Difference, Spec, nearest};
 
@@ -80,10 +81,8 @@ pub fn check_changes(spec: &Spec, parent: &Assignment, fork: &Assignment) -> Res
 }
 
 fn trial_spec(spec: &Spec, parameters: &Assignment) -> Result<Spec, String> {
-    spec.with_parameters(parameters).map_err(|problems| {
-        let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
-        lines.join("; ")
-    })
+    spec.with_parameters(parameters)
+        .map_err(|problems| problems.iter().join("; "))
 }
 
 /// Checks the changes of a fork whose trials run a program. The spec of such a trial has no fields
@@ -143,13 +142,8 @@ fn expected_type(range: &Range, value: &Value) -> Option<String> {
         return number.is_none().then(|| "a number".to_owned());
     }
 
-    let values: Vec<String> = range
-        .values()
-        .unwrap_or_default()
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    (!range.contains(value)).then(|| format!("one of {}", values.join(", ")))
+    let values = range.values().unwrap_or_default();
+    (!range.contains(value)).then(|| format!("one of {}", values.iter().join(", ")))
 }
 
 #[cfg(test)]

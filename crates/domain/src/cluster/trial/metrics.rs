@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bonfire_search::{self as search, Event, Requirements};
+use itertools::Itertools;
 
 use super::Observation;
 use crate::cluster::Trial;
@@ -259,16 +260,14 @@ impl Sweep {
     ) -> Result<(), Refusal> {
         let require = self.spec.search.as_ref().map(|search| &search.require);
         let declared = self.spec.secondary_metrics();
-        let unknown: Vec<&str> = metrics
+        let unknown: Vec<&String> = metrics
             .keys()
             .filter(|name| !declared.contains(name.as_str()))
-            .map(String::as_str)
             .collect();
         if !unknown.is_empty() {
-            let declared: Vec<&str> = declared.iter().copied().collect();
             return Err(Refusal::NoSuchMetric {
-                name: unknown.join(", "),
-                known: declared.join(", "),
+                name: unknown.iter().join(", "),
+                known: declared.iter().join(", "),
             });
         }
 
@@ -302,11 +301,7 @@ impl Sweep {
             .filter(|name| !all.contains_key(**name) && (needs_all || is_objective(name)))
             .map(|name| (*name).to_owned())
             .collect();
-        if names.is_empty() {
-            Ok(())
-        } else {
-            Err(Refusal::MetricMissing { names })
-        }
+        names.is_empty().ok_or(Refusal::MetricMissing { names })
     }
 
     /// Whether a trial has exactly these values of these metrics.

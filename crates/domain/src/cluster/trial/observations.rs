@@ -60,14 +60,10 @@ impl Sweep {
     /// called before an edit replaces the spec.
     pub(in crate::cluster) fn record_kept_limits(&mut self, new: &Spec) {
         if limit_ms(new) < limit_ms(&self.spec) {
-            let limits = self
-                .running
-                .iter()
-                .filter_map(|number| self.live_trial(*number))
-                .map(|trial| {
-                    let limit = self.time_limit_ms(trial).unwrap_or(u64::MAX);
-                    (trial.number, (trial.attempt, limit))
-                });
+            let limits = self.running_trials().map(|trial| {
+                let limit = self.time_limit_ms(trial).unwrap_or(u64::MAX);
+                (trial.number, (trial.attempt, limit))
+            });
             self.observed.kept_limits = limits.collect();
         }
     }

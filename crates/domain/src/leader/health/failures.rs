@@ -95,7 +95,7 @@ impl Health {
             TrialState::Paused,
         ];
         let enough_ms = 2 * incident.lasted_ms + 60_000;
-        let mut running = sweep.running().iter().filter_map(|n| sweep.live_trial(*n));
+        let mut running = sweep.running_trials();
         results.iter().any(|state| sweep.count(*state) > 0)
             || running.any(|trial| self.lasted_ms(time, sweep, trial) > enough_ms)
     }
@@ -477,8 +477,7 @@ impl Leader {
 /// Whether the last checkpoint of a running trial is from another worker, which now has a cordon.
 fn has_left_for_repair(cluster: &Cluster, trial: &Trial, current_worker: WorkerId) -> bool {
     let saver = trial.last_checkpoint().map(|saved| saved.attempt);
-    let mut records = trial.history.iter();
-    let record = records.find(|record| Some(record.attempt.without_member()) == saver);
+    let record = saver.and_then(|attempt| trial.record_of(attempt));
     // Match by machine name. A worker's name is its machine's name plus digits, and these digits
     // change when the worker restarts.
     let is_saver =

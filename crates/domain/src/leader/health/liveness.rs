@@ -11,7 +11,7 @@ use crate::model::fault::{AttemptEnd, LostCause};
 use crate::model::worker::WorkerInfo;
 
 /// What the leader knows about the connection of a worker.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Default)]
 pub struct Contact {
     pub connected: bool,
     /// The description that the worker sent when it connected.
@@ -48,20 +48,8 @@ pub struct Contact {
 impl Contact {
     pub(in crate::leader) fn absent(last_message: Now) -> Contact {
         Contact {
-            connected: false,
-            info: None,
             last_message,
-            last_heard: None,
-            is_silent: false,
-            returned: None,
-            closed_after_ms: None,
-            is_given_up: false,
-            status: WorkerStatus::default(),
-            is_job: false,
-            is_replaced: false,
-            predecessor: None,
-            lost_predecessor: None,
-            disk_full_since: None,
+            ..Contact::default()
         }
     }
 
@@ -319,12 +307,7 @@ impl Leader {
         };
         let command = Command::Lose { worker, cause, at };
 
-        let members: Vec<AttemptId> = cluster
-            .worker(worker)
-            .into_iter()
-            .flat_map(WorkerState::attempts)
-            .map(|(_, id)| id)
-            .collect();
+        let members: Vec<AttemptId> = cluster.attempts_on(worker).collect();
         for &id in &members {
             self.record_end_with_job(time, cluster, worker, id);
         }

@@ -222,7 +222,7 @@ impl Leader {
         let at = time.wall;
 
         // A start that is already proposed is applied before this command.
-        let mut starts = self.pending.values().flat_map(|pending| &pending.starts);
+        let mut starts = self.proposed_starts();
         let can_resume = cluster.can_resume(attempt.id);
         let has_restarted = !can_resume || starts.any(|(trial, _)| *trial == attempt.id.trial);
         if has_restarted

@@ -5,6 +5,7 @@
 //! only once. A model version is registered in the same write that stores the record, and that
 //! write is refused if the record has changed since it was read.
 
+use itertools::Itertools;
 use serde_json::json;
 
 use super::{Data, Package, Retraining, RetrainingTask, State};
@@ -121,11 +122,7 @@ type RetrainingDecision = Result<Option<RetrainingStep>, String>;
 
 impl RetrainingTask {
     fn name(self) -> &'static str {
-        match self {
-            RetrainingTask::Choose => "choose",
-            RetrainingTask::Judge => "judge",
-            RetrainingTask::Package => "package",
-        }
+        self.into()
     }
 }
 
@@ -221,13 +218,8 @@ fn job_spec(
         "tracking": { "tags": { RETRAINING_TAG: name } },
     });
 
-    let mut spec = check(spec.to_string().as_bytes(), &[]).map_err(|problems| {
-        problems
-            .iter()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join("; ")
-    })?;
+    let mut spec =
+        check(spec.to_string().as_bytes(), &[]).map_err(|problems| problems.iter().join("; "))?;
 
     // The workers that may train the model also have the binary that a custom model needs.
     spec.resources.labels = situation.stored_spec()?.resources.labels;
@@ -298,8 +290,7 @@ fn await_sweep(retraining: &Retraining, situation: &DeploymentSituation<'_>) -> 
     let name = retraining.last_sweep().unwrap_or_default();
     let sweep = situation
         .cluster
-        .sweep_named(name)
-        .and_then(|id| situation.cluster.sweep(id))
+        .sweep_by_name(name)
         .ok_or_else(|| format!("{name} is deleted"))?;
 
     let needs_refit = |data: &Data| data.held_out.is_some() || data.served_is_refitted;

@@ -64,7 +64,7 @@ impl Leader {
         }
 
         let mut starts: BTreeMap<TrialId, Vec<Place>> = BTreeMap::new();
-        for (trial, place) in self.pending.values().flat_map(|pending| &pending.starts) {
+        for (trial, place) in self.proposed_starts() {
             starts.entry(*trial).or_default().push(place.clone());
         }
 

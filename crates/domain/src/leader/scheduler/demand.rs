@@ -8,6 +8,7 @@ use crate::cluster::{Cluster, Sweep, TrialState, WorkerState};
 use crate::id::{SlotId, SweepId};
 use crate::leader::Leader;
 use crate::leader::pool::{Machine, PoolSituation, SweepDemand};
+use crate::leader::scheduler::dispatch::queued_attempts;
 use crate::messages::command::Admission;
 use crate::model::allocation::JOB_LABEL;
 use crate::placement::Load;
@@ -23,10 +24,8 @@ impl Leader {
         let sweeps = ranks.iter().filter_map(|rank| cluster.sweep(rank.sweep));
 
         let mut queued: BTreeMap<SweepId, usize> = BTreeMap::new();
-        for queue in cluster.workers().flat_map(|worker| worker.slots.values()) {
-            for id in queue.iter().skip(1) {
-                *queued.entry(id.trial.sweep).or_default() += 1;
-            }
+        for (_, id) in queued_attempts(cluster) {
+            *queued.entry(id.trial.sweep).or_default() += 1;
         }
 
         let mut demands = Vec::new();
@@ -83,20 +82,15 @@ impl Leader {
 
         let mut demands = Vec::new();
         if min < max {
-            let running = sweep
-                .running()
-                .iter()
-                .filter_map(|number| sweep.live_trial(*number));
-            let members =
-                running.map(|trial| cluster.fleet().members(sweep.attempt_of(trial)).len());
+            let members = sweep
+                .running_trials()
+                .map(|trial| cluster.fleet().members(sweep.attempt_of(trial)).len());
             let missing = members.map(|members| max.saturating_sub(members)).sum();
             demands.push(demand(missing, (1, 1), 0));
         }
 
         let starts = self
-            .pending
-            .values()
-            .flat_map(|pending| &pending.starts)
+            .proposed_starts()
             .filter(|(trial, _)| trial.sweep == sweep.id)
             .count();
         let members = (startable_trials(sweep) + queued)

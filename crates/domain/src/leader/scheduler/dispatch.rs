@@ -43,7 +43,9 @@ impl Leader {
         }
 
         let load = self.load(cluster);
-        let with_queued_attempts = sweeps_with_queued_attempts(cluster);
+        let with_queued_attempts: BTreeSet<SweepId> = queued_attempts(cluster)
+            .map(|(_, id)| id.trial.sweep)
+            .collect();
         let sweeps: Vec<&Sweep> = turns
             .iter()
             .filter_map(|rank| cluster.sweep(rank.sweep))
@@ -173,14 +175,12 @@ impl Leader {
         let idle = free.iter().filter(|slots| load.is_idle(slots)).count();
         // Attempts that are already moving will take idle slots, even if they belong to other
         // sweeps.
-        let queued = queued_attempts(cluster);
-        let moving = queued
-            .iter()
+        let moving = queued_attempts(cluster)
             .filter(|(_, id)| self.is_slot_recalled(time, *id))
             .count();
 
         let mut orders = Vec::new();
-        for (worker, id) in queued {
+        for (worker, id) in queued_attempts(cluster) {
             if moving + orders.len() >= idle {
                 break;
             }
@@ -243,10 +243,7 @@ fn has_brief_trials(sweep: &Sweep) -> bool {
         return false;
     }
 
-    let mut running = sweep
-        .running()
-        .iter()
-        .filter_map(|number| sweep.live_trial(*number));
+    let mut running = sweep.running_trials();
     let newest_start = running.next_back().and_then(|trial| trial.history.last());
     let elapsed_ms = newest_start.map_or(0, |last| last.started.0.saturating_sub(sweep.started.0));
     // By Little's law, this is the mean time from the order of a trial to its result.
@@ -255,24 +252,11 @@ fn has_brief_trials(sweep: &Sweep) -> bool {
 }
 
 /// The attempts that are queued behind another attempt on their slot, each with its worker.
-fn queued_attempts(cluster: &Cluster) -> Vec<(WorkerId, AttemptId)> {
-    let mut attempts = Vec::new();
-    for worker in cluster.workers() {
-        for queue in worker.slots.values() {
-            attempts.extend(queue.iter().skip(1).map(|id| (worker.id(), *id)));
-        }
-    }
-    attempts
-}
-
-/// The sweeps with an attempt that is queued behind another attempt on its slot.
-fn sweeps_with_queued_attempts(cluster: &Cluster) -> BTreeSet<SweepId> {
-    cluster
-        .workers()
-        .flat_map(|worker| worker.slots.values())
-        .flat_map(|queue| queue.iter().skip(1))
-        .map(|id| id.trial.sweep)
-        .collect()
+pub(super) fn queued_attempts(cluster: &Cluster) -> impl Iterator<Item = (WorkerId, AttemptId)> {
+    cluster.workers().flat_map(|worker| {
+        let queued = worker.slots.values().flat_map(|queue| queue.iter().skip(1));
+        queued.map(move |id| (worker.id(), *id))
+    })
 }
 
 /// Whether the sampler of a sweep uses results. False without a sampler.

@@ -37,7 +37,7 @@ impl Leader {
             attempt_reasons.entry(trial.sweep).or_insert(reason);
         }
 
-        let starts = self.pending.values().flat_map(|pending| &pending.starts);
+        let starts = self.proposed_starts();
         let starting: BTreeSet<SweepId> = starts.map(|(trial, _)| trial.sweep).collect();
         let reservation_holders: BTreeSet<SweepId> = self.reserved.values().copied().collect();
         let load = self.load(cluster);

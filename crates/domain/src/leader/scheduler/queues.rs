@@ -72,6 +72,12 @@ pub(in crate::leader) struct SweepQueues {
     pub(in crate::leader) deployments: BTreeMap<SweepId, String>,
 }
 
+impl Default for SweepQueues {
+    fn default() -> SweepQueues {
+        SweepQueues::new(LeaderConfig::default())
+    }
+}
+
 impl SweepQueues {
     pub(in crate::leader) fn new(config: LeaderConfig) -> SweepQueues {
         SweepQueues {

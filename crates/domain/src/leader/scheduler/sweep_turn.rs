@@ -258,7 +258,7 @@ impl Leader {
         }
         let is_starting =
             |id: &&TrialId| id.sweep == sweep.id && !sweep.running().contains(&id.number);
-        let starts = self.pending.values().flat_map(|pending| &pending.starts);
+        let starts = self.proposed_starts();
         let starting: BTreeSet<&TrialId> = starts.map(|(id, _)| id).filter(is_starting).collect();
         sweep.parallel_left().saturating_sub(starting.len())
     }

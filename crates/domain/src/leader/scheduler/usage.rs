@@ -143,7 +143,7 @@ impl Leader {
         };
 
         let running = cluster.workers().flat_map(|worker| worker.holders());
-        let starting = self.pending.values().flat_map(|pending| &pending.starts);
+        let starting = self.proposed_starts();
         let held: u64 = running
             .map(|(_, id)| id.trial)
             .chain(starting.map(|(trial, _)| *trial))

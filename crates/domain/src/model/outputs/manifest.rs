@@ -127,10 +127,7 @@ mod tests {
     #[test]
     fn the_spans_of_any_range_have_its_bytes() {
         let chunks = ["abc", "d", "efgh"];
-        let blob = |text: &str| BlobRef {
-            digest: Digest::of(text.as_bytes()),
-            bytes: text.len() as u64,
-        };
+        let blob = |text: &str| BlobRef::of(text.as_bytes());
         let manifest = FileManifest {
             chunks: chunks.map(blob).into(),
             ..FileManifest::default()

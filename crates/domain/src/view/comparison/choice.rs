@@ -20,10 +20,7 @@ impl Compared<'_> {
     /// The spec with the parameters of the winner, as far as they are settings.
     pub(super) fn spec(&self) -> Spec {
         let sweep = self.sweep;
-        let winner = sweep
-            .best_trial()
-            .and_then(|(_, number)| sweep.trial(number));
-        let spec = winner.and_then(|trial| {
+        let spec = sweep.winner().and_then(|trial| {
             sweep
                 .trained_spec_of(&trial)
                 .with_parameters(&trial.parameters)

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use super::Compared;
@@ -154,11 +155,8 @@ pub(super) fn choose_metrics(
             like(name, is_of_test).or_else(|| like(name, is_of_validation))
         };
         let metric = metric.ok_or_else(|| {
-            let names: Vec<&str> = known.iter().take(50).map(|one| one.as_str()).collect();
-            format!(
-                "these sweeps have no metric {name:?}; they have {}",
-                names.join(", ")
-            )
+            let names = known.iter().take(50).join(", ");
+            format!("these sweeps have no metric {name:?}; they have {names}")
         })?;
         if !chosen.contains(&metric) {
             chosen.push(metric);

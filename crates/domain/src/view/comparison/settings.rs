@@ -53,10 +53,8 @@ fn flatten(path: &str, value: Value, into: &mut Settings) {
 /// other sweep. That only one kind of model has a setting is no difference.
 pub(super) fn differing(sweeps: &[Compared<'_>], specs: &[Spec]) -> Vec<Settings> {
     let parameters_of = |sweep: &Sweep| {
-        let winner = sweep
-            .best_trial()
-            .and_then(|(_, number)| sweep.trial(number));
-        winner
+        sweep
+            .winner()
             .map(|trial| parameters_json(&trial.parameters))
             .unwrap_or_default()
     };

@@ -1,5 +1,6 @@
 //! A comparison as a table of texts, and what it means in words.
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -38,8 +39,7 @@ pub(super) fn table(rows: &[ComparedRow], metric: &str) -> TextTable {
         ];
         cells.extend(row.results.get(metric).map(cells_of).unwrap_or_default());
         let setting = |(path, value)| format!("{path}={}", shown(value));
-        let settings: Vec<String> = row.settings.iter().map(setting).collect();
-        cells.push(settings.join(" "));
+        cells.push(row.settings.iter().map(setting).join(" "));
         cells
     };
     TextTable {

@@ -54,10 +54,7 @@ impl Requester {
             (None, Some(any)) => Err(SelectError::NoneOwn {
                 newest: any.name.clone(),
             }),
-            (None, None) => Err(SelectError::None {
-                kind: "sweep",
-                text: "last".to_owned(),
-            }),
+            (None, None) => Err(SelectError::none("sweep", "last")),
         }
     }
 }

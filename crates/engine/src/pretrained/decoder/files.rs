@@ -16,7 +16,8 @@ use safetensors::{Dtype, SafeTensors};
 use crate::error::SavedError;
 use crate::kernels::{FrozenValues, add_adapter};
 use crate::numbers::random::{Random, hash};
-use crate::pretrained::published::{PART, Written, open, write};
+use crate::pretrained::published::{PART, Written, as_written, check_floats, write};
+use crate::train::codec::{self, open};
 
 pub(super) const EMBEDDINGS: &str = "embed_tokens";
 pub(super) const OUTPUT: &str = "lm_head";
@@ -56,25 +57,11 @@ impl<'a> DecoderFile<'a> {
             .tensors
             .tensor(path)
             .or_else(|_| self.tensors.tensor(&published_name(path)));
-        found.map_err(|_| SavedError::Missing {
-            part: PART,
-            name: published_name(path),
-        })
+        found.map_err(|_| SavedError::missing(PART, &published_name(path)))
     }
 
     pub fn check(&self, path: &str, shape: &[usize]) -> Result<(), SavedError> {
-        let tensor = self.tensor(path)?;
-        if matches!(tensor.dtype(), Dtype::F32 | Dtype::F16 | Dtype::BF16)
-            && tensor.shape() == shape
-        {
-            return Ok(());
-        }
-        Err(SavedError::Shape {
-            part: PART,
-            name: published_name(path),
-            found: format!("{:?} {:?}", tensor.dtype(), tensor.shape()),
-            expected: format!("F32 {shape:?}"),
-        })
+        check_floats(&published_name(path), &self.tensor(path)?, shape)
     }
 
     pub fn floats(&self, path: &str) -> Result<Vec<f32>, SavedError> {
@@ -153,13 +140,7 @@ fn floats(tensor: &TensorView<'_>) -> Vec<f32> {
         Dtype::F16 => halves
             .map(|bytes| f16::from_le_bytes(bytes).to_f32())
             .collect(),
-        _ => bytes
-            .as_chunks()
-            .0
-            .iter()
-            .copied()
-            .map(f32::from_le_bytes)
-            .collect(),
+        _ => codec::floats(bytes),
     }
 }
 
@@ -175,14 +156,6 @@ pub(super) fn frozen(file: &Bytes, tensor: &TensorView<'_>) -> FrozenValues {
         }
         _ => FrozenValues::Converted(floats(tensor).into()),
     }
-}
-
-fn as_written<'a>(tensor: &TensorView<'a>) -> Written<'a> {
-    (
-        tensor.dtype(),
-        tensor.shape().to_vec(),
-        tensor.data().into(),
-    )
 }
 
 fn write_named(tensors: BTreeMap<String, Written<'_>>, tokenizer: Option<&str>) -> Vec<u8> {

@@ -31,6 +31,7 @@ struct HookedLine {
 }
 
 /// Matches lines of the output with the hook's lines, to find when each line was printed.
+#[derive(Default)]
 pub(super) struct PrintedLineMatcher {
     metrics: PrintedMetrics,
     objective: String,
@@ -48,11 +49,7 @@ impl PrintedLineMatcher {
         PrintedLineMatcher {
             metrics,
             objective: objective.to_owned(),
-            waiting: VecDeque::new(),
-            shown_line_time: Default::default(),
-            shown_value_time: Default::default(),
-            bar: None,
-            epoch: None,
+            ..PrintedLineMatcher::default()
         }
     }
 

@@ -42,6 +42,7 @@ pub struct EventScalar {
 }
 
 /// Names the scalars of event files, and groups the scalars of each step into a [`MetricsLine`].
+#[derive(Default)]
 pub struct ScalarGrouper {
     /// Empty if the spec has no objective.
     objective: String,
@@ -101,14 +102,9 @@ impl ScalarGrouper {
         ScalarGrouper {
             objective: objective.to_owned(),
             wanted,
-            metrics: BTreeMap::new(),
-            steps: VecDeque::new(),
             counting: EpochNumbering::new(first_epoch),
-            written_epoch: None,
-            expects_epoch: false,
-            counts_values: false,
             last_value: from.map(|from| (evaluated(from), from.epoch as f64)),
-            notes: Vec::new(),
+            ..ScalarGrouper::default()
         }
     }
 

@@ -5,13 +5,13 @@
 //! All workers must drop the same shared checkpoints, and only the first worker knows the values.
 //! So the first worker decides, and tells the other workers during an upload.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bonfire_domain::session::checkpoint_queue::QueueRetention;
 use bonfire_domain::session::checkpoint_uploads::lost_checkpoint;
+use bonfire_launch::files::paths_in;
 use bonfire_runtime::executor::outbox::Outbox;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
@@ -99,11 +99,7 @@ impl CheckpointWriteQueue {
     }
 
     pub fn add_shared(&self, files: &LocalShardFiles) {
-        let paths = fs::read_dir(&files.folder)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path());
+        let paths = paths_in(&files.folder);
         let entry = QueuedCheckpoint {
             key: QueuedCheckpointKey::Shared(files.checkpoint_number),
             position: files.pending.as_ref().map(PendingCheckpoint::position),

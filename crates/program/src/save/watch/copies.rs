@@ -29,6 +29,7 @@ const PARTS: &str = "ranks";
 
 /// A folder with copies of, or hard links to, the files of the newest checkpoint and the files that
 /// are saved with that checkpoint.
+#[derive(Default)]
 pub(super) struct CheckpointFileCopies {
     work: PathBuf,
     folder: PathBuf,
@@ -44,10 +45,8 @@ impl CheckpointFileCopies {
         CheckpointFileCopies {
             work,
             folder,
-            files: FingerprintsByPath::new(),
-            linked: BTreeSet::new(),
-            avoids_links: false,
             processes,
+            ..CheckpointFileCopies::default()
         }
     }
 

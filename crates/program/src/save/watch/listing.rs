@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bonfire_domain::glob;
+use bonfire_launch::files::entries_in;
 use bonfire_runtime::machine;
 use bonfire_runtime::machine::written::{self, FileId};
 use serde::{Deserialize, Serialize};
@@ -239,11 +240,7 @@ fn find(work: &Path, path: PathBuf, parts: &[&str], found: &mut BTreeSet<PathBuf
         return find(work, path.join(part), rest, found);
     }
 
-    for entry in fs::read_dir(work.join(&path))
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
+    for entry in entries_in(&work.join(&path)) {
         let name = entry.file_name();
         let text = name.to_string_lossy();
         if is_draft(part, &text) {

@@ -6,6 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use bonfire_launch::files::entries_in;
+
 /// Folders of the system and its packages, at the root or below `/usr` or `/usr/local`. Hidden
 /// folders are left out, too.
 const SYSTEM_FOLDERS: [&str; 12] = [
@@ -99,8 +101,7 @@ fn new_files(folder: &Path, since: SystemTime, is_skipped: impl Fn(&Path) -> boo
     let mut pending_folders = vec![PathBuf::new()];
     let mut found = Vec::new();
     while let Some(parent) = pending_folders.pop() {
-        let entries = fs::read_dir(folder.join(&parent)).into_iter().flatten();
-        for entry in entries.flatten() {
+        for entry in entries_in(&folder.join(&parent)) {
             let name = entry.file_name().to_string_lossy().into_owned();
             let path = parent.join(entry.file_name());
             if name.starts_with('.') || SKIPPED_NAMES.contains(&&*name) || is_skipped(&path) {

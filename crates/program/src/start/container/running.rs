@@ -47,7 +47,7 @@ pub struct RunningContainer {
     /// A write end of the output pipe. Without this handle, the reader would see the end of the
     /// output before the launcher opens the pipe.
     output: Option<File>,
-    notes: Notes,
+    pub notes: Notes,
     began: Instant,
     /// Whether the program counts as ended without an exit status: the program must be killed, or
     /// the container has not started in time.
@@ -136,11 +136,6 @@ impl RunningContainer {
         self.notes.status.is_some() || self.is_given_up
     }
 
-    /// The program's process id in the engine's PID namespace.
-    pub fn program(&self) -> Option<u32> {
-        self.notes.program
-    }
-
     /// The path at which this process sees the files of the running container, and the container's
     /// start time.
     pub fn root(&self) -> Option<(PathBuf, SystemTime)> {
@@ -150,14 +145,6 @@ impl RunningContainer {
             .filter(|pid| !self.is_in_other_namespace(*pid))?;
         let started = SystemTime::now() - self.began.elapsed();
         Some((format!("/proc/{launcher}/root").into(), started))
-    }
-
-    pub fn is_stopped(&self) -> bool {
-        self.notes.is_stopped
-    }
-
-    pub fn is_signalled(&self) -> bool {
-        self.notes.is_signalled
     }
 
     /// The exit status of the program, and whether the kernel has killed a process of the program

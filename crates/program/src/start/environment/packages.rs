@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bonfire_launch::files::paths_in;
 use bonfire_launch::python::EDITABLE;
 
 /// Python reads `.pth` files in name order. This prefix sorts bonfire's files after the files of
@@ -77,8 +78,7 @@ fn site_folders(venv: &Path) -> Vec<PathBuf> {
 
 /// The entries of a folder, sorted by name. Empty if the folder cannot be read.
 fn entries(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    let mut paths: Vec<PathBuf> = paths_in(folder).collect();
     paths.sort();
     paths
 }

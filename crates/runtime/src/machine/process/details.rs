@@ -4,6 +4,8 @@ use std::fmt::Display;
 use std::fs;
 use std::path::PathBuf;
 
+use bonfire_launch::files::paths_in;
+
 pub struct Stat {
     pub state: char,
     pub threads: u32,
@@ -39,9 +41,6 @@ pub fn is_python(pid: u32) -> bool {
 
 /// The link in `/proc` to each open file, and its target.
 pub fn open_files(pid: u32) -> impl Iterator<Item = (PathBuf, PathBuf)> {
-    let links = fs::read_dir(format!("/proc/{pid}/fd"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    links.filter_map(|link| Some((link.path(), fs::read_link(link.path()).ok()?)))
+    let links = paths_in(format!("/proc/{pid}/fd").as_ref());
+    links.filter_map(|link| Some((link.clone(), fs::read_link(link).ok()?)))
 }

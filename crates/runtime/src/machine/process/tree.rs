@@ -5,6 +5,7 @@ use std::fs;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use bonfire_launch::files::paths_in;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, waitpid};
@@ -23,20 +24,14 @@ pub fn spare(child: Option<u32>) {
 
 /// The children of a process, except the spared one.
 pub fn children(pid: u32) -> Vec<u32> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task"))
-        .into_iter()
-        .flatten();
-    let lists = threads.filter_map(|thread| {
-        let path = thread.ok()?.path().join("children");
-        fs::read_to_string(path).ok()
-    });
-    let numbers = lists.flat_map(|list| {
-        let numbers = list.split_whitespace().map(str::parse);
-        numbers.collect::<Vec<_>>()
-    });
+    let mut pids = Vec::new();
+    for thread in paths_in(format!("/proc/{pid}/task").as_ref()) {
+        let list = fs::read_to_string(thread.join("children")).unwrap_or_default();
+        pids.extend(list.split_whitespace().flat_map(str::parse::<u32>));
+    }
     let spared = SPARED.load(Ordering::Acquire);
-    let pids = numbers.filter_map(Result::ok);
-    pids.filter(|pid| *pid != spared).collect()
+    pids.retain(|pid| *pid != spared);
+    pids
 }
 
 /// The children of a process, their children, and so on.

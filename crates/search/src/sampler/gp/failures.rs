@@ -17,10 +17,10 @@ use super::fit;
 use super::output::standardise;
 use super::posterior::Posterior;
 use super::{FIT_MAX, Output, TRIALS_MAX};
-use crate::sampler::Context;
 use crate::sampler::axes::Axes;
 use crate::sampler::history::EvaluatedTrial;
 use crate::sampler::normal::{log_below, log_below_slope};
+use crate::sampler::{Context, evenly};
 
 /// Maximum number of failed trials that get the worst loss: the newest ones.
 const PREDICTED_MAX: usize = TRIALS_MAX / 4;
@@ -121,12 +121,6 @@ impl FailureModel<'_> {
             (log_below(z), by_z / deviation, by_variance)
         })
     }
-}
-
-/// At most `count` of `all`, at even distances.
-fn evenly(all: &[usize], count: usize) -> Vec<usize> {
-    let count = count.min(all.len());
-    (0..count).map(|i| all[i * all.len() / count]).collect()
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use crate::Assignment;
 use crate::front::FrontScan;
 use crate::sampler::Context;
 use crate::sampler::history::EvaluatedTrial;
-use crate::sampler::multi_objective::{MultiObjective, least_crowded_first};
+use crate::sampler::multi_objective::{MultiObjective, least_crowded};
 use crate::sampler::random::rng;
 use crate::space::unit;
 use crate::volume::Losses;
@@ -100,17 +100,7 @@ fn worst_on_front(context: &Context<'_>) -> Losses {
 fn select<'a>(context: &Context<'a>, count: usize) -> Vec<EvaluatedTrial<'a>> {
     let all = context.history.valued();
     let best = if all <= count { count } else { count / 2 };
-    let sorted = MultiObjective::sorted(context, best);
-    let mut trials: Vec<EvaluatedTrial<'a>> = Vec::new();
-    for front in &sorted.fronts {
-        let losses: Vec<Losses> = front.iter().map(|member| member.losses).collect();
-        trials.extend(
-            least_crowded_first(&losses)
-                .into_iter()
-                .map(|i| front[i].trial),
-        );
-    }
-    trials.extend(&sorted.infeasible);
+    let mut trials = MultiObjective::sorted(context, best).best_first();
     trials.truncate(best);
     let mut numbers: Vec<u32> = trials.iter().map(|trial| trial.number).collect();
     numbers.sort_unstable();
@@ -186,12 +176,7 @@ fn front(points: &[Losses]) -> Vec<usize> {
     order.dedup_by_key(|i| points[*i].map(rank));
     let mut scan = FrontScan::default();
     order.retain(|i| scan.add(points[*i].map(rank)));
-    if order.len() <= FRONT_MAX {
-        return order;
-    }
-    let losses: Vec<Losses> = order.iter().map(|i| points[*i]).collect();
-    let least_crowded = least_crowded_first(&losses).into_iter().take(FRONT_MAX);
-    least_crowded.map(|i| order[i]).collect()
+    least_crowded(order, FRONT_MAX, |i| points[*i])
 }
 
 /// The reference point for the hypervolume. It is 1 for unused objectives.

@@ -41,6 +41,20 @@ pub(in crate::sampler) fn least_crowded_first(front: &[Losses]) -> Vec<usize> {
     order
 }
 
+/// A front that has at most `max` members as it is, or else its `max` least crowded ones.
+pub(in crate::sampler) fn least_crowded<T: Copy>(
+    front: Vec<T>,
+    max: usize,
+    losses_of: impl Fn(&T) -> Losses,
+) -> Vec<T> {
+    if front.len() <= max {
+        return front;
+    }
+    let losses: Vec<Losses> = front.iter().map(losses_of).collect();
+    let order = least_crowded_first(&losses).into_iter().take(max);
+    order.map(|i| front[i]).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,6 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use bonfire_data::{ModelColumns, is_encoded_image};
 use bonfire_domain::meaning::beginning;
 use bonfire_domain::spec::ColumnKind;
+use half::f16;
 use serde::de::{DeserializeSeed, Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
@@ -48,7 +49,7 @@ struct Input<'a> {
     data: Option<&'a RawValue>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct Output {
     name: String,
     parameters: Option<Parameters>,
@@ -194,19 +195,6 @@ pub fn float(number: f64) -> Value {
     }
 }
 
-/// The value of a number with half precision. Source: IEEE 754, binary16.
-fn half(bits: u16) -> f64 {
-    let exponent = i32::from((bits >> 10) & 0x1f);
-    let fraction = f64::from(bits & 0x3ff);
-    let size = match exponent {
-        0 => fraction * 2f64.powi(-24),
-        31 if fraction == 0.0 => f64::INFINITY,
-        31 => f64::NAN,
-        _ => (1024.0 + fraction) * 2f64.powi(exponent - 25),
-    };
-    if bits >> 15 == 1 { -size } else { size }
-}
-
 /// Size of a number in bytes; `None` for texts and unknown types.
 pub(super) fn size(datatype: &str) -> Option<usize> {
     Some(match datatype {
@@ -257,7 +245,7 @@ pub fn decode(datatype: &str, bytes: &[u8], values_max: usize) -> Result<Vec<Val
         let shift = 64 - 8 * size as u32;
         match datatype {
             "BOOL" => json!(bits != 0),
-            "FP16" => float(half(bits as u16)),
+            "FP16" => float(f16::from_bits(bits as u16).to_f64()),
             "FP32" => float(f32::from_bits(bits as u32).into()),
             "FP64" => float(f64::from_bits(bits)),
             _ if datatype.starts_with('U') => json!(bits),

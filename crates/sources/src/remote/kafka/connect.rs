@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bonfire_client::{Error, ErrorKind};
 use bonfire_web::{CERTIFICATES, variable};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
@@ -38,19 +38,13 @@ pub type Client = BaseConsumer<LastError>;
 #[derive(Default)]
 pub struct LastError(Mutex<Option<(Code, String)>>);
 
-impl LastError {
-    fn get(&self) -> MutexGuard<'_, Option<(Code, String)>> {
-        self.0.lock()
-    }
-}
-
 impl ClientContext for LastError {
     fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
         tracing::debug!(facility, text = message, "the client of Kafka reports");
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
-        let mut last = self.get();
+        let mut last = self.0.lock();
         let is_refused = last.as_ref().is_some_and(|(code, _)| is_refusal(*code));
         match error.rdkafka_error_code() {
             None | Some(Code::AllBrokersDown | Code::PartitionEOF) => {}
@@ -149,7 +143,7 @@ pub fn partitions(remote: &Remote, client: &Client, topic: &str) -> Result<Vec<i
                 let found = metadata.topics().iter().find(|t| t.name() == topic);
                 let partitions = found.map_or(&[][..], |topic| topic.partitions());
                 if !partitions.is_empty() {
-                    *client.context().get() = None;
+                    *client.context().0.lock() = None;
                     return Ok(partitions.iter().map(|partition| partition.id()).collect());
                 }
                 let code = found.and_then(|topic| topic.error()).map(Code::from);
@@ -206,7 +200,7 @@ pub fn refused(client: &Client, error: &KafkaError) -> Error {
     // Polling passes the collected errors to the context.
     let start = Instant::now();
     while client.poll(ERRORS_TIME).is_some() && start.elapsed() < ERRORS_TIME {}
-    let last = client.context().get().clone();
+    let last = client.context().0.lock().clone();
     let (code, text) = match last {
         Some((last, reason)) if is_refusal(last) => (last, reason),
         Some((_, reason)) if is_temporary(error) => (code, reason),

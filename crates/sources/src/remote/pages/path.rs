@@ -20,11 +20,7 @@ pub fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
             rest_in(list.get(position)?, rest)
         }
         Value::Object(object) => {
-            let mut ends = path
-                .match_indices(['.', '['])
-                .map(|(at, _)| at)
-                .chain([path.len()]);
-            ends.find_map(|end| rest_in(object.get(&path[..end])?, &path[end..]))
+            ends(path).find_map(|end| rest_in(object.get(&path[..end])?, &path[end..]))
         }
         _ => None,
     }
@@ -32,11 +28,13 @@ pub fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
 
 /// Whether a path or a beginning of it leads to `null`.
 pub fn is_null(value: &Value, path: &str) -> bool {
-    let mut ends = path
-        .match_indices(['.', '['])
-        .map(|(at, _)| at)
-        .chain([path.len()]);
-    value.is_null() || ends.any(|end| find(value, &path[..end]).is_some_and(Value::is_null))
+    value.is_null() || ends(path).any(|end| find(value, &path[..end]).is_some_and(Value::is_null))
+}
+
+/// The positions at which a key in the path may end.
+fn ends(path: &str) -> impl Iterator<Item = usize> {
+    let marks = path.match_indices(['.', '[']);
+    marks.map(|(at, _)| at).chain([path.len()])
 }
 
 #[cfg(test)]

@@ -11,10 +11,7 @@ const KIND: &str = "search.scheduler.kind";
 
 /// The kind of scheduler in a text.
 pub(super) fn kind_of(root: &Node) -> Option<String> {
-    match &root.find(KIND)?.content {
-        Content::Scalar(_, kind) => Some(kind.clone()),
-        _ => None,
-    }
+    root.word_at(KIND).map(str::to_owned)
 }
 
 /// Removes the settings of the file that the new kind does not have. The length of a trial and the

@@ -88,11 +88,7 @@ impl Spec {
             .map(|(name, text)| (format!("env.{name}"), text.clone()))
             .collect();
 
-        for parameter in self
-            .search
-            .iter()
-            .flat_map(|search| search.space.parameters())
-        {
+        for parameter in self.searched_parameters() {
             let mut values = parameter.range.values().unwrap_or_default().to_vec();
             while let Some(value) = values.pop() {
                 match value {
@@ -162,7 +158,7 @@ pub(super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
                 spec.step.unknown_placeholder(name)
             };
             if let Some(message) = problem {
-                sink.push(root.position_of(&key), key.as_str(), message);
+                sink.refuse(root, &key, message);
             }
         }
     }

@@ -159,9 +159,7 @@ pub(super) fn has_bare_exponent(node: &Node) -> bool {
 
 /// The position and the path of each argument, also of those in groups.
 pub(in super::super) fn places(root: &Node) -> Vec<(Pos, String)> {
-    let Some(Content::List(items)) = root.find("command").map(|node| &node.content) else {
-        return Vec::new();
-    };
+    let items = root.find("command").map_or(&[][..], Node::items);
     let mut places = Vec::new();
     for (i, item) in items.iter().enumerate() {
         match &item.content {
@@ -208,7 +206,7 @@ fn problem(
     match piece {
         Piece::Text(_) | Piece::Parameter(SEED) => None,
         Piece::Parameter(name) | Piece::Python(name) if names.contains(name) => None,
-        Piece::Parameter(super::here::TRIAL) if spec.program.iter().any(|program| program.here.is_some()) => None,
+        Piece::Parameter(super::here::TRIAL) if spec.runs_in_place() => None,
         Piece::Parameter(key) if key.starts_with(INPUTS) => spec.step.unknown_placeholder(key),
         Piece::Python(name) | Piece::Flag { name, .. } if spec.step.value_named(name).is_some() => None,
         Piece::Parameter(EPOCHS) => (!spec.has_planned_length())
@@ -229,11 +227,8 @@ fn problem(
 }
 
 fn is_boolean(spec: &Spec, name: &str) -> bool {
-    let parameters = spec
-        .search
+    spec.searched_parameters()
         .iter()
-        .flat_map(|search| search.space.parameters());
-    parameters
         .filter(|parameter| parameter.name == name)
         .all(|parameter| {
             let values = parameter.range.values().unwrap_or_default();

@@ -68,7 +68,7 @@ pub(super) fn check(root: &Node, sink: &mut Sink) {
     let keys = ["build.command", "build.product"];
     if let Some(path) = keys.into_iter().find(|path| root.find(path).is_none()) {
         let message = "is required, as in build: { command: cargo build --release, product: target/release/train }";
-        sink.push(root.position_of(path), path, message);
+        sink.refuse(root, path, message);
     }
 }
 

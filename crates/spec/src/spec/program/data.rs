@@ -88,13 +88,13 @@ pub(super) fn check(root: &Node, program: &Program, sink: &mut Sink) {
     let Some(files) = root.find(FILES) else {
         for key in DATA_KEYS.into_iter().filter(|key| root.find(key).is_some()) {
             let message = "only works with data.files; name the folder or dataset there";
-            sink.push(root.position_of(key), key, message);
+            sink.refuse(root, key, message);
         }
         return;
     };
     if root.find("data.dataset").is_some() {
         let message = "cannot be combined with data.dataset; for several datasets, write data.files: { train: ..., valid: ... }";
-        sink.push(root.position_of(FILES), FILES, message);
+        sink.refuse(root, FILES, message);
     }
     if sink.has_problem(FILES) {
         return;
@@ -102,7 +102,7 @@ pub(super) fn check(root: &Node, program: &Program, sink: &mut Sink) {
     let count = program.data_files.len();
     if !(1..=SOURCES_MAX).contains(&count) {
         let message = format!("expected 1 to {SOURCES_MAX} sources, found {count}");
-        sink.push(root.position_of(FILES), FILES, message);
+        sink.refuse(root, FILES, message);
     }
     for entry in files.entries() {
         if let Err(message) = FieldType::Name.read_scalar(&Scalar::Text(entry.key.clone())) {

@@ -66,9 +66,8 @@ fn names(env: &Node) -> Vec<(Pos, &str)> {
         let entries = env.entries().iter();
         return entries.map(|entry| (entry.at, &*entry.key)).collect();
     };
-    let names = items.iter().filter_map(|item| match &item.content {
-        Content::Scalar(_, text) => Some((item.at, text.split('=').next()?)),
-        _ => None,
-    });
+    let names = items
+        .iter()
+        .filter_map(|item| Some((item.at, item.word()?.split('=').next()?)));
     names.collect()
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use super::{Node, Piece, Program, RESUME, Sink, Spec, parameter_names, pieces, tasks};
@@ -54,17 +55,18 @@ impl Spec {
 
     /// Whether the trials run in their user's own folder.
     pub fn runs_in_place(&self) -> bool {
-        self.program.iter().any(|program| program.here.is_some())
+        self.here().is_some()
+    }
+
+    /// Returns the folder and environment of a program that runs in place.
+    pub fn here(&self) -> Option<&Here> {
+        self.program.as_ref()?.here.as_ref()
     }
 
     /// Whether an interrupted trial without a checkpoint may begin again. In place it could
     /// overwrite its own weights, so the spec must ask for that.
     pub fn may_start_over(&self) -> bool {
-        let here = self
-            .program
-            .as_ref()
-            .and_then(|program| program.here.as_ref());
-        here.is_none_or(|here| {
+        self.here().is_none_or(|here| {
             let sets_retries = here.sets_default_retries || self.retry.lost != LOST_RETRIES;
             (sets_retries && self.retry.lost > 0) || self.resources.preemptible == Some(true)
         })
@@ -88,7 +90,6 @@ impl Program {
             *text = text
                 .split("{{trial}}")
                 .map(|part| part.replace(WRITTEN, &name))
-                .collect::<Vec<_>>()
                 .join("{{trial}}");
         }
     }
@@ -189,8 +190,8 @@ pub(in super::super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
         ),
     ] {
         if is_set {
-            sink.push(
-                root.position_of(path),
+            sink.refuse(
+                root,
                 path,
                 format!("cannot be combined with workdir: here: {why}"),
             );
@@ -206,7 +207,7 @@ pub(in super::super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
     {
         match spec.grid_tasks() {
             Some(all) => tasks::check_folders(root, program, &all, sink),
-            None => sink.push(root.position_of(path), path, why),
+            None => sink.refuse(root, path, why),
         }
     }
 }

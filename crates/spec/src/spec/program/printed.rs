@@ -92,7 +92,7 @@ pub(super) fn check(root: &Node, sink: &mut Sink) {
     let entries = root.find("metrics").map(Node::entries).unwrap_or_default();
     if entries.len() > METRICS_MAX {
         let message = format!("has {} entries, the limit is {METRICS_MAX}", entries.len());
-        return sink.push(root.position_of("metrics"), "metrics", message);
+        return sink.refuse(root, "metrics", message);
     }
     for entry in entries {
         let path = format!("metrics.{}", entry.key);

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use bonfire_search::{Assignment, SamplerKind, Suggestion};
+use itertools::Itertools;
 
 use super::here::TRIAL;
 use super::{Piece, Program, is_outside, pieces};
@@ -61,20 +62,20 @@ pub(super) fn check_folders(root: &Node, program: &Program, tasks: &[Assignment]
             .any(|pair| pair[0].get(*name) != pair[1].get(*name))
     };
     let names: BTreeSet<&String> = tasks.iter().flat_map(Assignment::keys).collect();
-    let parts: Vec<String> = names
+    let parts = names
         .into_iter()
         .filter(varies)
         .map(|name| format!("{name}{{{name}}}"))
-        .collect();
+        .join("-");
     let other = if parts.is_empty() {
         String::new()
     } else {
-        format!(" or runs/{}", parts.join("-"))
+        format!(" or runs/{parts}")
     };
     let message = format!(
         "trials in place could overwrite each other's files: give each its own folder, such as runs/{{trial}}{other}"
     );
-    sink.push(root.position_of(key), key, message);
+    sink.refuse(root, key, message);
 }
 
 /// `--seed={seed}` only passes a value, whereas `--out=seed{seed}` makes a name of the value.

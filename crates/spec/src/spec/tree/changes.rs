@@ -70,3 +70,16 @@ impl Node {
         }
     }
 }
+
+impl Entry {
+    /// Returns the entry `key`, at the same position, whose value is a map of only this entry.
+    pub(in super::super) fn below(self, key: &str) -> Entry {
+        let at = self.at;
+        let content = Content::Map(vec![self]);
+        Entry {
+            key: key.to_owned(),
+            at,
+            value: Node { at, content },
+        }
+    }
+}

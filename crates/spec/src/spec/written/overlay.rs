@@ -38,14 +38,14 @@ pub(super) fn merged(mut base: Node, changes: Node) -> Node {
     let length = base.find("search.scheduler.max").cloned();
     for group in WITH_KINDS {
         let path = join(group, "kind");
-        if let Some(kind) = changes.find(&path).and_then(Node::word)
-            && base.find(&path).and_then(Node::word) != Some(kind)
+        if let Some(kind) = changes.word_at(&path)
+            && base.word_at(&path) != Some(kind)
         {
             drop_other_kinds(&mut base, group, kind);
         }
     }
-    if let Some(metric) = changes.find(METRIC).and_then(Node::word)
-        && base.find(METRIC).and_then(Node::word) != Some(metric)
+    if let Some(metric) = changes.word_at(METRIC)
+        && base.word_at(METRIC) != Some(metric)
     {
         remove_settings(&mut base, "", &|path| path == "search.objective.goal");
     }
@@ -125,20 +125,11 @@ fn nested_in_field(entry: Entry, group: &str) -> Entry {
         return entry;
     };
 
-    let at = entry.at;
-    let wrap = |inner: Entry, key: &str| Entry {
-        key: key.to_owned(),
-        at,
-        value: Node {
-            at,
-            content: Content::Map(vec![inner]),
-        },
-    };
     let innermost = Entry {
         key: inner.to_owned(),
         ..entry.clone()
     };
-    outer.rsplit('.').fold(innermost, wrap)
+    outer.rsplit('.').fold(innermost, Entry::below)
 }
 
 fn parameters(root: &Node) -> &[Entry] {
@@ -192,7 +183,7 @@ fn end_fixed_searches(root: &mut Node, changes: &Node) {
     };
     // A parameter may exist only for other values of a setting that is now fixed.
     let can_hold = |condition: &Entry| {
-        let Some(value) = changes.find(&condition.key).and_then(Node::word) else {
+        let Some(value) = changes.word_at(&condition.key) else {
             return true;
         };
         match &condition.value.content {
@@ -246,7 +237,7 @@ fn remove_parameters(root: &mut Node, is_removed: &dyn Fn(&str) -> bool) {
 
 /// Leaves what a single trial can have: its objective, and its patience.
 fn end_search(root: &mut Node) {
-    let has_patience = root.find("search.scheduler.kind").and_then(Node::word) == Some("plateau");
+    let has_patience = root.word_at("search.scheduler.kind") == Some("plateau");
     let Some(Content::Map(entries)) = root.find_mut(&["search"]).map(|node| &mut node.content)
     else {
         return;

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::Digest;
-use bonfire_launch::files::remove_all;
+use bonfire_launch::files::{paths_in, remove_all};
 use bonfire_runtime::machine;
 
 use super::{Cache, digest_of};
@@ -51,8 +51,7 @@ impl Cache {
 
     /// Deletes the entries that were made from these blobs, except pinned entries.
     pub fn delete_derived(&self, sources: &[Digest]) {
-        let entries = fs::read_dir(&self.inner.dir).into_iter().flatten();
-        for path in entries.flatten().map(|entry| entry.path()) {
+        for path in paths_in(&self.inner.dir) {
             if source_of(&path).is_some_and(|source| sources.contains(&source)) {
                 self.evict(&path);
             }

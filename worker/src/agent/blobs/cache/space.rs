@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt;
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_launch::files::entries_in;
 use bonfire_store::free_bytes;
 
 use super::{Cache, CacheState, Pin, size_of_entry};
@@ -38,10 +39,7 @@ impl CacheState {
 impl Cache {
     /// The free space of the disk if the cache were empty.
     pub fn available(&self) -> u64 {
-        let entries = fs::read_dir(&self.inner.dir).into_iter().flatten();
-        let sizes = entries
-            .flatten()
-            .filter_map(|entry| allocated_bytes(&entry));
+        let sizes = entries_in(&self.inner.dir).filter_map(|entry| allocated_bytes(&entry));
         free_bytes(&self.inner.dir).saturating_add(sizes.sum())
     }
 

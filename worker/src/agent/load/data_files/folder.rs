@@ -14,8 +14,9 @@ use std::sync::{Arc, Weak};
 use bonfire_data::files::Unpacker;
 use bonfire_domain::dataset::{BlobRef, DatasetFile};
 use bonfire_domain::messages::order::{Activity, StartOrder};
-use bonfire_domain::model::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::model::fault::AttemptEnd;
 use bonfire_domain::{Digest, TrialId};
+use bonfire_runtime::protocol::ends::io_failure;
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
@@ -208,7 +209,7 @@ impl Loader {
             work(cache, &entry)
         })
         .await?
-        .map_err(unpack_failure)
+        .map_err(io_failure("cannot unpack data.files or inputs"))
     }
 
     /// Downloads blobs into the cache concurrently. `verifies`: whether to also check the content
@@ -315,11 +316,4 @@ fn unpack_all(
         }
     }
     Ok(())
-}
-
-fn unpack_failure(error: impl std::fmt::Display) -> AttemptEnd {
-    failed(
-        Failure::Io,
-        format!("cannot unpack data.files or inputs: {error}"),
-    )
 }

@@ -13,6 +13,7 @@ const SPEEDUP_MIN: f64 = 1.05;
 const SCALE_DOWN_PAUSE: u32 = 64;
 const PAUSE_MAX: u32 = 256;
 
+#[derive(Default)]
 pub(super) struct Tuner {
     /// The fastest thread count so far, which may be above the current limit.
     best: usize,
@@ -62,12 +63,8 @@ impl Tuner {
         Tuner {
             best: threads,
             current: threads,
-            steps: Vec::new(),
-            seconds: 0.0,
-            last_window: None,
-            baseline: None,
-            scale_up: Backoff::default(),
             scale_down: Backoff::new(SCALE_DOWN_PAUSE),
+            ..Tuner::default()
         }
     }
 

@@ -7,6 +7,7 @@ use bonfire_collective::StepTimes;
 use bonfire_domain::model::pace::Pace;
 use bonfire_runtime::executor::trial::Trial;
 use bonfire_runtime::protocol::frames::ExecutorMessage;
+use itertools::Itertools;
 
 use super::{TIMES_TAG, TrainingGroup};
 
@@ -97,12 +98,7 @@ impl TrainingGroup {
         };
 
         if rank == 0 {
-            let counts = division
-                .counts()
-                .iter()
-                .map(u32::to_string)
-                .collect::<Vec<_>>()
-                .join(", ");
+            let counts = division.counts().iter().join(", ");
             eprintln!("by their speed, the workers now compute {counts} virtual shards");
         }
 

@@ -35,8 +35,9 @@ impl InputQuery {
     /// Why there is no such input.
     pub fn find(&self, cluster: &Cluster) -> Result<Input, String> {
         let sweep_named = |name: &str| -> Result<&Sweep, String> {
-            let sweep = cluster.sweep_named(name).and_then(|id| cluster.sweep(id));
-            sweep.ok_or_else(|| format!("{name} was deleted"))
+            cluster
+                .sweep_by_name(name)
+                .ok_or_else(|| format!("{name} was deleted"))
         };
         match self {
             InputQuery::Offered {

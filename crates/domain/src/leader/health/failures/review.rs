@@ -7,7 +7,7 @@ use super::super::blame::{REMEMBERED_MS, Verdict};
 use super::{NEW_WORKER_PATIENCE_MS, PATIENCE_MS};
 use crate::cluster::{Cluster, Sweep};
 use crate::id::AttemptId;
-use crate::leader::{Action, Leader, Pending, Time};
+use crate::leader::{Action, Leader, Time};
 
 const REVIEW_MS: u64 = 1_000;
 
@@ -41,10 +41,7 @@ impl Leader {
         }
 
         self.review_waits(time, cluster);
-        if commands.is_empty() {
-            return None;
-        }
-        Some(self.propose(commands, Pending::default()))
+        self.propose_if_any(commands)
     }
 
     /// The attempts that run well and whose worker or trial has incidents.
