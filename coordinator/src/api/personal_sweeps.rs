@@ -1,6 +1,6 @@
 //! Checks for personal sweeps, which act as one person. Such a sweep runs under that person's
-//! account on the workers, or with the variables of that person's shell (`--here`), or with a
-//! terminal.
+//! account on the workers, with the variables of that person's shell (`--here`), with a key of
+//! that person in `env`, or with a terminal.
 //!
 //! Whoever changes what such a sweep runs gains that person's permissions. So only the owner may do
 //! that, whatever the roles of others.
@@ -9,6 +9,7 @@ use bonfire_domain::admission::change::ChangeStep;
 use bonfire_domain::cluster::{Cluster, Sweep, SweepState};
 use bonfire_domain::id::SweepId;
 use bonfire_domain::messages::command::SweepAction;
+use bonfire_domain::model::secrets::submitted_secrets;
 use bonfire_domain::spec::{Millis, Program, Spec};
 
 use super::commands::CommandError;
@@ -156,11 +157,7 @@ pub(crate) async fn check_steps(
     spec: &Spec,
     steps: &[ChangeStep],
 ) -> Result<(), CommandError> {
-    let Some(program) = spec
-        .program
-        .as_ref()
-        .filter(|program| program.here.is_some() || program.account.is_some() || program.console)
-    else {
+    let Some(program) = spec.program.as_ref().filter(|program| is_personal(program)) else {
         return Ok(());
     };
 
@@ -194,6 +191,13 @@ pub(crate) async fn check_steps(
     } else {
         Ok(())
     }
+}
+
+fn is_personal(program: &Program) -> bool {
+    program.here.is_some()
+        || program.account.is_some()
+        || program.console
+        || !submitted_secrets(program).is_empty()
 }
 
 /// Checks that the caller owns the sweep. `action` describes the caller's action, for the error

@@ -182,7 +182,7 @@ impl Filter {
         let contains = |text: &str| memmem::find(searched, text.as_bytes()).is_some();
 
         let is_shard = self.upload == Upload::Data && !is_small;
-        let packed = archives::search(&start, content, is_shard, |path, content| {
+        let packed = archives::search(path, &start, content, is_shard, |path, content| {
             let has_value = || self.variable_in(content).map(|_| Credentials::Other);
             self.find(path, content).or_else(has_value)
         });
@@ -452,6 +452,15 @@ mod tests {
         assert_eq!(verdict(&filter, "a.tgz", &project, true), Verdict::Send);
         let rows = tgz(&[("key/secrets.py", ""), ("account.csv", "")]);
         assert_eq!(verdict(&filter, "a.tgz", &rows, false), Verdict::Send);
+
+        let key = b"-----BEGIN PRIVATE KEY-----\nMIIEvQIBADAN";
+        for (name, content, expected) in [
+            ("notes.txt.gz", &key[..], Verdict::LeaveOut),
+            ("secrets.toml.gz", b"", Verdict::LeaveOut),
+            ("notes.txt.gz", b"a,b\n1,2\n", Verdict::Send),
+        ] {
+            assert_eq!(verdict(&filter, name, &gzip(content), false), expected);
+        }
 
         let fleet = [("old/bonfire-data/format", "bonfire-data 9")];
         let backup = archive(&[("blobs/a", ""), ("format", "bonfire-data 9")]);

@@ -120,7 +120,7 @@ def test_a_repeat_is_its_callers_and_hidden_files_stay_hidden(project: Project) 
             call(bob, f"/v1/trials/{private}/{part}", b"", method)
 
 
-def test_only_its_owner_repeats_a_trial_with_a_personal_key(project: Project) -> None:
+def test_only_its_owner_runs_a_trial_with_a_personal_key(project: Project) -> None:
     carl, dora = (project.user(name, "user") for name in ["carl", "dora"])
     carl.environment = {**os.environ, "SHOP_TOKEN": "k7Qw2walnut9Zx", "MODE": "fast"}
     project.write("train.py", LOGS)
@@ -130,6 +130,10 @@ def test_only_its_owner_repeats_a_trial_with_a_personal_key(project: Project) ->
     assert "a colleague's key" in dora.refusal("trial", "repeat", personal)
     assert "a colleague's key" in dora.json("trial", "show", personal)["provenance"]["no_repeat"]
     assert repeat(carl, personal)["state"] == "completed"
+
+    sweep = personal.split("/")[0]
+    for change in [("trial", "fork", personal), ("sweep", "edit", sweep, "--set", "resources.memory=1GiB")]:
+        assert "only its owner may edit, fork or retry" in dora.refusal(*change)
 
 
 def test_a_trial_without_stored_files_is_not_repeated(project: Project) -> None:

@@ -1,5 +1,5 @@
-//! Looks for credentials in tar and zip archives, such as a fleet's backup or an old copy of a
-//! project.
+//! Looks for credentials in compressed files, and in tar and zip archives, such as a fleet's backup
+//! or an old copy of a project.
 
 use std::io::{Cursor, Read};
 use std::path::Path;
@@ -24,6 +24,7 @@ const UNPACKED_BYTES_MAX: u64 = 256 << 20;
 ///   only searched if `start` has all of it.
 /// - `is_shard`: only a backup is looked for, since a dataset may have thousands of archives.
 pub(super) fn search(
+    path: &Path,
     start: &[u8],
     rest: impl Read,
     is_shard: bool,
@@ -40,7 +41,12 @@ pub(super) fn search(
         return search_zip(start, judge);
     }
 
-    let mut archive = tar::Archive::new(unpack(Box::new(start.chain(rest)))?);
+    let mut archive = match unpack(Box::new(start.chain(rest)))? {
+        Unpacked::Tar(content) => tar::Archive::new(content),
+        Unpacked::File(content) => {
+            return judge(&path.with_extension("").to_string_lossy(), &content);
+        }
+    };
     let mut found = None;
     let mut may_be_backup = true;
     let mut top_files = 0;
@@ -99,9 +105,15 @@ fn search_zip(
     found
 }
 
-/// The bytes of the tar archive in a file that may be compressed with gzip or zstd.
-fn unpack<'a>(mut file: Box<dyn Read + 'a>) -> Option<Box<dyn Read + 'a>> {
-    for _ in 0..=LAYERS_MAX {
+enum Unpacked<'a> {
+    Tar(Box<dyn Read + 'a>),
+    /// The content of a single compressed file; empty if it is too large to be searched.
+    File(Vec<u8>),
+}
+
+/// Removes the layers of gzip and zstd. `None` for a plain file that is no tar archive.
+fn unpack<'a>(mut file: Box<dyn Read + 'a>) -> Option<Unpacked<'a>> {
+    for layers in 0..=LAYERS_MAX {
         let mut content = Decompressed::new(file).ok()?;
         if content.was_compressed() {
             file = Box::new(content);
@@ -112,7 +124,20 @@ fn unpack<'a>(mut file: Box<dyn Read + 'a>) -> Option<Box<dyn Read + 'a>> {
         let mut limited = content.by_ref().take(MAGIC_BYTES);
         limited.read_to_end(&mut start).ok()?;
         let is_tar = start.get(TAR_MAGIC_OFFSET..) == Some(b"ustar");
-        return is_tar.then(|| Box::new(Cursor::new(start).chain(content)) as _);
+        let whole = Cursor::new(start).chain(content);
+        if is_tar {
+            return Some(Unpacked::Tar(Box::new(whole)));
+        }
+        if layers == 0 {
+            return None;
+        }
+
+        let mut single = Vec::new();
+        let mut limited = whole.take(SEARCHED_DATA_BYTES_MAX + 1);
+        if limited.read_to_end(&mut single).ok()? as u64 > SEARCHED_DATA_BYTES_MAX {
+            single.clear();
+        }
+        return Some(Unpacked::File(single));
     }
     None
 }
