@@ -239,6 +239,17 @@ async fn find_or_create_experiment(api: &Api, name: &str) -> Result<String, Erro
     }
 }
 
+/// Renames the tags that make a run a trial. With them, the fleet would take the run for one of a
+/// sweep that it has deleted, and delete the run too.
+fn detach_from_sweep(data: &mut Value) {
+    let tags = data.get_mut("tags").and_then(Value::as_array_mut);
+    for tag in tags.into_iter().flatten() {
+        if let Some(key @ ("bonfire.sweep" | "bonfire.trial")) = tag["key"].as_str() {
+            tag["key"] = format!("imported.{key}").into();
+        }
+    }
+}
+
 async fn import_run(
     api: &Api,
     source: &RunStore,
@@ -247,7 +258,9 @@ async fn import_run(
     counts: &mut Counts,
 ) -> Result<(), Error> {
     let info = &run["info"];
-    let data = &run["data"];
+    let mut data = run["data"].clone();
+    detach_from_sweep(&mut data);
+
     let new = json!({
         "experiment_id": experiment,
         "run_id": run_id(run),

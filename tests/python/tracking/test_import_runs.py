@@ -7,7 +7,7 @@ import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
-from support.paths import BONFIRE
+from support.paths import BONFIRE, ROOT
 
 os.environ["MLFLOW_DISABLE_TELEMETRY"] = "true"
 os.environ["MLFLOW_ALLOW_FILE_STORE"] = "true"
@@ -57,6 +57,23 @@ def test_a_folder_and_a_server_are_taken_over(tmp_path, monkeypatch):
         second.run("import", "mlflow", first.url, "--experiment", "old one")
         monkeypatch.setenv("MLFLOW_TRACKING_TOKEN", second.token)
         check(MlflowClient(second.url), run, tmp_path / "b")
+
+
+def test_imported_trials_outlast_gc(tmp_path, monkeypatch):
+    sweep = ["run", ROOT / "configs/noop.yaml", "--set=search.limit.trials=2"]
+    with fleet(tmp_path / "first") as first, fleet(tmp_path / "second") as second:
+        name = first.json(*sweep)["sweep"]
+        monkeypatch.setenv("MLFLOW_TRACKING_TOKEN", first.token)
+        second.run("import", "mlflow", first.url)
+        second.run(*sweep)
+        second.run("gc")
+
+        monkeypatch.setenv("MLFLOW_TRACKING_TOKEN", second.token)
+        client = MlflowClient(second.url)
+        experiments = [one.experiment_id for one in client.search_experiments()]
+        found = client.search_runs(experiments, f"tags.`imported.bonfire.sweep` = '{name}'")
+        assert sorted(run.info.run_name for run in found) == [f"{name}/0", f"{name}/1"]
+        assert all("valid.loss" in run.data.metrics for run in found)
 
 
 class Stranger(BaseHTTPRequestHandler):
