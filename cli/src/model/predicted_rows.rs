@@ -5,6 +5,7 @@ use std::path::Path;
 use bonfire_client::{Error, text};
 use bonfire_data::{Cell, EncodedRows, ImportOptions, ModelColumns, Table, TextRows};
 use bonfire_domain::dataset::{OutputShape, PAD};
+use bonfire_domain::spec::ModelSpec;
 use bonfire_domain::spec::language_model::{MESSAGES, PROMPT, answer_column};
 use bonfire_engine::{BatchInput, Predictor, Sampling};
 use bonfire_serving::model::language::{Answer, LanguageModel};
@@ -41,10 +42,13 @@ impl PredictedRows {
     ) -> Result<PredictedRows, Error> {
         let encoded =
             || EncodedRows::open_keeping(file, columns.clone(), false, &keep).map(Box::new);
+        let spec = trained.spec()?;
         let source = match &columns.output {
-            OutputShape::NextByte => Source::Bytes(encoded()?, trained.language_model()?),
-            OutputShape::NextToken { .. } => {
-                let rows = TextRows::open(file, &ImportOptions::of_spec(&trained.spec()?))?;
+            OutputShape::NextByte if !matches!(spec.model, ModelSpec::Llama { .. }) => {
+                Source::Bytes(encoded()?, trained.language_model()?)
+            }
+            OutputShape::NextByte | OutputShape::NextToken { .. } => {
+                let rows = TextRows::open(file, &ImportOptions::of_spec(&spec))?;
                 Source::Prompts {
                     column: prompt_column(&rows.columns(), &columns, file)?,
                     rows: Box::new(rows),

@@ -48,6 +48,9 @@ def test_steps_losses_and_texts_are_those_of_transformers_with_muon(tmp_path):
         here.run("checkpoint", "export", "last", "own.safetensors")
         answer = here.json("generate", "own.safetensors", "the colour", "--tokens=12", "--temperature=0")["text"]
         found.append((here.json("trial", "metrics", "last", "--key=valid.loss")[-1]["value"], answer))
+        (here.path / "new.jsonl").write_text('{"prompt": "the colour"}')
+        predicted = here.json("predict", "own.safetensors", "new.jsonl", "--tokens=12")
+        assert predicted["predictions"][0]["prediction"] == answer
         with here.served("own.safetensors") as address:
             assert post(address, {"rows": [{"prompt": "the colour"}]})["predictions"][0]["text"].startswith(answer)
 

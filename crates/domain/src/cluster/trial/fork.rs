@@ -69,7 +69,8 @@ pub fn check_changes(spec: &Spec, parent: &Assignment, fork: &Assignment) -> Res
         return Ok(());
     };
 
-    let keeps_weights = old.trains_network() && !path.starts_with("model.");
+    let keeps_weights =
+        old.trains_network() && old.model.tokenizer_name().is_none() && !path.starts_with("model.");
     let remedy = if keeps_weights {
         "a new sweep can start from the same weights, with model.from"
     } else {
