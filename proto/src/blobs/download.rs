@@ -105,6 +105,10 @@ impl HttpClient {
                 Err(ClientError::Damaged(_)) if self.is_from_store(route) => {
                     route = Route::ThroughCoordinator;
                 }
+                Err(error @ ClientError::Full { is_local: true, .. }) => {
+                    let _ = tokio::fs::remove_file(&part).await; // it would keep the disk full
+                    return Err(error);
+                }
                 Err(error) => return Err(error),
             }
         }
