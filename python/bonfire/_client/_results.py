@@ -377,8 +377,6 @@ class Sweep:
         if failed:
             count = f"{len(failed)} of {len(trials)}"
             progress.warn(f"warning: {count} trials have failed{first}")
-        if doubt := _summary.doubt_of_best(document):
-            progress.warn(f"warning: {doubt}")
         return self
 
     def _describe_failure(self, trial: dict[str, Any]) -> str:

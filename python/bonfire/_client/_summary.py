@@ -13,23 +13,6 @@ from ._space import Choices, literal
 _ROWS_SHOWN = 10
 
 
-def doubt_of_best(document: Document) -> str | None:
-    """If a function logs and returns values, those of a stopped trial may be of another kind, such as that of one fold."""
-    objective, best = document["objective"], document["best"]
-    if not (best and _counts_returned(document)):
-        return None
-    rated = [trial for trial in document["trials"] if trial["value"] is not None]
-    completed = [trial for trial in rated if trial["state"] == "completed"]
-    if not completed or any(trial["trial"] == best["trial"] for trial in completed):
-        return None
-    choose = max if objective["goal"] == "maximize" else min
-    other = choose(completed, key=lambda trial: trial["value"])
-    return (
-        f"the best trial, {best['trial']}, was stopped before it returned, so it has its last logged value; "
-        f"the best returned value is {other['value']:.6g}, of {other['trial']}"
-    )
-
-
 def stored_choices(document: Document) -> Choices:
     """The choices of the trials, as far as the record of the call can restore them."""
     record = Record.of(document)
@@ -100,8 +83,3 @@ def best_checkpoint(sweep: Document, trial: Document) -> str:
             f"but its best checkpoint has {value:.6g}; call bonfire.save in each epoch"
         )
     return name
-
-
-def _counts_returned(sweep: Document) -> bool:
-    """Whether it is one of a function, whose last value is the returned one."""
-    return bool(Record.of(sweep)) and sweep["objective"].get("value") == "last"

@@ -42,6 +42,19 @@ def test_choices_metrics_and_files_come_back(bonfire):
 
 
 @pytest.mark.slow
+def test_a_stopped_trial_does_not_win_with_a_single_fold(bonfire):
+    def cross_validate(x):
+        bonfire.log(value=0.1 + x / 10)
+        time.sleep(600 * x)
+        return 0.5 + x / 10
+
+    sweep = bonfire.tune(cross_validate, {"x": [0, 1]}, wait=False, **GRID)
+    wait_until(lambda: [trial["value"] for trial in sweep.trials] == [0.5, 0.2])
+    assert sweep.best["parameters"] == {"x": 0}
+    sweep.cancel()
+    assert (sweep.best["parameters"], sweep.best["value"]) == ({"x": 0}, 0.5)
+
+
 def test_only_the_same_function_continues(bonfire):
     text = """
 import bonfire, dataclasses, helper, numpy, pandas

@@ -158,7 +158,7 @@ def test_variables_stay_only_for_sweeps_that_may_continue(bonfire, tmp_path, mon
     assert (again.name, values(again)) == (first.name, [1]) and not folder.exists()
 
 
-def test_logged_values_of_stopped_and_continued_trials(bonfire, capsys):
+def test_logged_values_of_stopped_and_continued_trials(bonfire):
     def objective(x):
         done = int(bonfire.resume.read_text()) if bonfire.resume else 0
         for epoch in range(done + 1, 5):
@@ -173,10 +173,8 @@ def test_logged_values_of_stopped_and_continued_trials(bonfire, capsys):
     sweep = bonfire.tune(objective, {"x": [1, 2, 3, 4]}, **options)
     assert max(trial["attempts"] for trial in sweep.trials) > 1
     assert (sweep.best["value"], sweep.checkpoint().read_text()) == (1, "1")
-    assert "was stopped before" not in capsys.readouterr().err
     extra = 100
-    bonfire.tune(objective, {"x": [1, 2, 3, 4]}, **options)
-    assert "the best returned value is 101" in capsys.readouterr().err
+    assert bonfire.tune(objective, {"x": [1, 2, 3, 4]}, **options).best["value"] == 101
 
 
 def test_a_new_sweep_says_what_has_changed(bonfire, capsys):

@@ -110,7 +110,7 @@ impl SinglePlan {
         }
 
         let spec = matched.spec.canonical();
-        let is_function = is_function(&matched.spec);
+        let is_function = matched.spec.is_function();
         let row = update(front, matched).await?;
         // `bonfire.tune` starts a new sweep instead.
         let was_given_up =
@@ -150,10 +150,6 @@ impl SinglePlan {
     }
 }
 
-fn is_function(spec: &Spec) -> bool {
-    spec.tracking.tags.contains_key("bonfire.call")
-}
-
 async fn add_sweep(
     link: &Link,
     history: &mut History,
@@ -162,7 +158,7 @@ async fn add_sweep(
 ) -> Result<(), Error> {
     let mut equal = matched.to_equal();
     // `bonfire.tune` compares a function by itself, since equal functions may have other pickles.
-    if is_function(&matched.spec) {
+    if matched.spec.is_function() {
         equal.spec.program = None;
     }
     let mut comparison = match changed_file(link, file, &equal.spec).await? {

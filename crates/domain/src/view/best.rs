@@ -102,6 +102,9 @@ pub fn exclusion_text(sweep: &Sweep, standing: &Standing) -> Option<String> {
         ),
         Exclusion::Infeasible(_) => "breaks search.require".to_owned(),
         Exclusion::Unchecked => "has no model that is known to meet search.require".to_owned(),
+        Exclusion::Incomplete if !sweep.spec.is_mean_over_instances() => {
+            "has not returned a value".to_owned()
+        }
         Exclusion::Incomplete => "has not run on all folds or seeds".to_owned(),
     })
 }

@@ -444,6 +444,16 @@ impl Spec {
             .is_some_and(|search| search.scheduler.averages())
     }
 
+    /// Whether `search.limit.time` is set.
+    pub fn has_time_limit(&self) -> bool {
+        self.search.iter().any(|search| search.limit.time.is_some())
+    }
+
+    /// Whether the program is a function of `bonfire.tune`.
+    pub fn is_function(&self) -> bool {
+        self.tracking.tags.contains_key("bonfire.call")
+    }
+
     /// The canonical JSON with all defaults. Equal specs give equal bytes.
     pub fn canonical(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()

@@ -41,7 +41,7 @@ pub enum Exclusion {
     Infeasible(f64),
     /// No model of it is known to meet `search.require`.
     Unchecked,
-    /// Its mean lacks some folds or seeds.
+    /// Its mean lacks some folds or seeds, or its function has not returned.
     Incomplete,
 }
 
@@ -173,7 +173,7 @@ impl<'a> Ranking<'a> {
                 let violation = metrics.and_then(TrialMetrics::violation);
                 Exclusion::Infeasible(violation.unwrap_or(f64::INFINITY))
             }
-            _ if sweep.spec.is_mean_over_instances() => Exclusion::Incomplete,
+            _ if sweep.needs_completion() => Exclusion::Incomplete,
             _ => Exclusion::Unchecked,
         })
     }

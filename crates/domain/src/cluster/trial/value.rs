@@ -77,8 +77,17 @@ impl Sweep {
         let metrics = self.metrics_of(trial.number);
         let is_feasible = metrics.and_then(TrialMetrics::is_feasible) == Some(true);
         (is_feasible || self.metric_requirements().is_none())
-            && (trial.state == TrialState::Completed || !self.spec.is_mean_over_instances())
+            && (trial.state == TrialState::Completed || !self.needs_completion())
             && self.repeat(trial.number).is_none()
+    }
+
+    /// Whether only completed trials may win. The last value of a function that has not returned
+    /// may be that of a single fold, so it only counts until another trial has returned.
+    pub(in crate::cluster) fn needs_completion(&self) -> bool {
+        let has_returned_values = self.spec.objective.trial_value() == TrialValue::Last
+            && self.spec.is_function()
+            && self.count(TrialState::Completed) > 0;
+        has_returned_values || self.spec.is_mean_over_instances()
     }
 
     /// The best value of the first objective and the number of its trial, without regard to
