@@ -261,6 +261,7 @@ impl Cluster {
             Command::StartAttempt { id, members, at } => self.start_members(id, members, at),
             Command::RecordMlflow { sweep, record } => self.record_mlflow(sweep, record),
             Command::StopClock { sweep, at } => self.stop_clock(sweep, at),
+            Command::DiscountTime { sweep, ms, at } => self.discount_time(sweep, ms, at),
             Command::By { command, .. } => Ok(self.apply_one(index, *command)),
             Command::JoinAttempt { id, slot, .. } => self.join_attempt(id, slot),
             Command::Resize { id } => Ok(self.resize(id)),

@@ -202,6 +202,8 @@ pub struct Leader {
     /// Attempts that are being stopped because they wait for a disk. Such an attempt cannot save a
     /// checkpoint.
     moving: BTreeSet<AttemptId>,
+    /// The sweeps with a time limit whose running trials all wait for a disk, and since when.
+    waiting_for_disk: BTreeMap<SweepId, Now>,
     /// Attempts on several workers that have finished training, and only have to evaluate and save.
     finishing: BTreeSet<AttemptId>,
     /// See [`Input::GpuLimits`].

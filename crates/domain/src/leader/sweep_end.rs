@@ -151,13 +151,13 @@ impl Leader {
     /// Stops sweeps that have run for longer than `search.limit.time`, and stops the clocks of
     /// sweeps that are waiting.
     pub(super) fn stop_overdue_sweeps(&mut self, time: Time, cluster: &Cluster) -> Vec<Action> {
-        let mut actions = Vec::new();
+        let mut actions = self.discount_waits_for_disk(time, cluster);
         self.update_sweep_queues(time, cluster);
         let starting = self.proposed_trials();
         let overdue = self.sweep_queues.overdue(time.wall).into_iter();
         for sweep in overdue.filter_map(|id| cluster.sweep(id)) {
             let is_closing = self.pending.values().any(|p| p.closes == Some(sweep.id));
-            if is_closing {
+            if is_closing || self.waiting_for_disk.contains_key(&sweep.id) {
                 continue;
             }
             let Some(limit) = sweep.spec.search.as_ref().and_then(|s| s.limit.time) else {

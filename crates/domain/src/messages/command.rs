@@ -264,6 +264,9 @@ pub enum Command {
     /// No trial of the sweep is running, so the time until the next trial starts does not count
     /// towards `search.limit.time`.
     StopClock { sweep: SweepId, at: WallMs },
+    /// All running trials of the sweep have waited for disk space during the last `ms`, which do
+    /// not count towards `search.limit.time`.
+    DiscountTime { sweep: SweepId, ms: u64, at: WallMs },
     /// Cordons or drains a worker or a GPU, even if it is unreachable. Replaces any earlier cordon
     /// of that worker or GPU.
     Close(Cordon),

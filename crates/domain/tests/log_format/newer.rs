@@ -160,6 +160,7 @@ pub fn examples() -> Vec<(&'static str, Command)> {
             },
         ),
         ("stop-clock", Command::StopClock { sweep, at }),
+        ("discount-time", Command::DiscountTime { sweep, ms: 9, at }),
         (
             "lose-members",
             Command::LoseMembers {

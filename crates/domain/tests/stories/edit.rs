@@ -1,6 +1,6 @@
 //! `search.limit.parallel`, and edits of running sweeps.
 
-use bonfire_domain::cluster::{Sweep, TrialState, plan_edit};
+use bonfire_domain::cluster::{Sweep, SweepState, TrialState, plan_edit};
 use bonfire_domain::messages::command::Command;
 use bonfire_domain::messages::effect::{Effect, Refusal};
 use bonfire_domain::model::fault::AttemptEnd;
@@ -69,6 +69,24 @@ fn finish(story: &mut Story) -> Vec<f64> {
     let trials = sweep(story).trials();
     let completed = trials.iter().filter(|t| t.state == TrialState::Completed);
     completed.map(|trial| x(story, trial.number)).collect()
+}
+
+#[test]
+fn a_time_limit_that_is_added_later_counts_no_waiting() {
+    let mut story = Story::new();
+    story.submit(&noop(
+        "search:\n  sampler: { kind: random }\n  limit: { trials: 9 }\n  parameters: { model.x: { min: 0.0, max: 1.0 } }\n",
+    ));
+    story.pass(3_600_000);
+    story.join(1, 2);
+    story.pass(5_000);
+
+    edit(&mut story, "search.limit.time=10s");
+    assert_eq!(sweep(&story).running_ms(story.time().wall), 5_000);
+    story.pass(4_000);
+    assert_eq!(sweep(&story).state, SweepState::Running);
+    story.pass(2_000);
+    assert_ne!(sweep(&story).state, SweepState::Running);
 }
 
 #[test]

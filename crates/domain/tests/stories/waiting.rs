@@ -1,5 +1,6 @@
 //! Why sweeps wait, what happens with full disks, and which workers are listed as lost.
 
+use bonfire_domain::cluster::SweepState;
 use bonfire_domain::leader::Input;
 use bonfire_domain::messages::command::Command;
 use bonfire_domain::messages::order::{Unreachable, WorkerEvent, WorkerStatus};
@@ -52,6 +53,30 @@ fn full_disk(waiting_for_disk: Vec<AttemptId>) -> WorkerStatus {
         waiting_for_disk,
         ..WorkerStatus::default()
     }
+}
+
+#[test]
+fn a_wait_for_disk_space_does_not_use_up_the_time_limit() {
+    let mut story = Story::new();
+    story.join(1, 1);
+    let search = SOBOL.replace("SCHEDULER", "none");
+    story.submit(&noop(&search.replace("trials: 3", "trials: 3, time: 4s")));
+    let runs_after = |story: &mut Story, seconds: u64, status: &WorkerStatus| {
+        heartbeat(story, 1, status.clone());
+        story.pass(0);
+        for _ in 0..seconds {
+            heartbeat(story, 1, status.clone());
+            story.pass(1_000);
+        }
+        story.cluster.sweep(SweepId(0)).unwrap().state == SweepState::Running
+    };
+
+    let healthy = WorkerStatus::default();
+    let full = full_disk(vec![story.current(0)]);
+    assert!(runs_after(&mut story, 1, &healthy));
+    assert!(runs_after(&mut story, 60, &full));
+    assert!(runs_after(&mut story, 2, &healthy));
+    assert!(!runs_after(&mut story, 1, &healthy));
 }
 
 #[test]

@@ -326,7 +326,7 @@ impl Cluster {
             return self.edit(id, before, text, at);
         }
         let spec = sweep.read_edited_spec(before, text)?;
-        sweep.apply_edited_spec(spec, index);
+        sweep.apply_edited_spec(spec, index, at);
         Ok(vec![])
     }
 

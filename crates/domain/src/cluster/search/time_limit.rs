@@ -43,6 +43,34 @@ impl Sweep {
         let is_finishing = is_short && self.trials_left() > 0;
         self.scheduler.set_finishing(is_finishing);
     }
+
+    /// Takes the time without attempts off the clock of a sweep that gets its first limit. Without
+    /// a limit, the leader has not stopped that clock while the sweep waited.
+    pub(in crate::cluster) fn discount_waiting(&mut self, at: WallMs) {
+        let mut attempts = Vec::new();
+        for trial in self.trials().iter() {
+            for attempt in &trial.history {
+                let ended = attempt.ended.as_ref().map_or(at, |(ended, _)| *ended);
+                attempts.push((attempt.started.0, ended.0));
+            }
+        }
+        attempts.sort_unstable();
+
+        let mut busy_ms = 0;
+        let mut counted_until = 0;
+        for (started, ended) in attempts {
+            busy_ms += ended.saturating_sub(started.max(counted_until));
+            counted_until = counted_until.max(ended);
+        }
+
+        self.discount(self.running_ms(at).saturating_sub(busy_ms), at);
+    }
+
+    /// Takes `ms` off the time that the sweep has run until `at`.
+    pub(in crate::cluster) fn discount(&mut self, ms: u64, at: WallMs) {
+        self.ran_ms = self.running_ms(at).saturating_sub(ms);
+        self.running_since = self.running_since.and(Some(at));
+    }
 }
 
 /// The time of a trial's first attempt, for each of its epochs or steps. `None` if that attempt

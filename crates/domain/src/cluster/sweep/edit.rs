@@ -152,7 +152,7 @@ impl Cluster {
         {
             let index = self.applied;
             let sweep = self.sweep_mut(id)?;
-            sweep.apply_edited_spec(spec, index);
+            sweep.apply_edited_spec(spec, index, at);
             return Ok(vec![]);
         }
 
@@ -171,7 +171,7 @@ impl Cluster {
 
         let index = self.applied;
         let sweep = self.sweep_mut(id)?;
-        sweep.apply_edited_spec(spec, index);
+        sweep.apply_edited_spec(spec, index, at);
         sweep.sampled -= withdrawn.len() as u32;
         sweep.tell_scheduler_if_no_trials_follow();
 
@@ -296,7 +296,16 @@ impl Sweep {
         read_spec(text)
     }
 
-    pub(in crate::cluster) fn apply_edited_spec(&mut self, spec: Spec, index: LogIndex) {
+    pub(in crate::cluster) fn apply_edited_spec(
+        &mut self,
+        spec: Spec,
+        index: LogIndex,
+        at: WallMs,
+    ) {
+        if spec.has_time_limit() && !self.spec.has_time_limit() && !spec.is_external() {
+            self.discount_waiting(at);
+        }
+
         if let (Some(old), Some(new)) = (&self.spec.search, &spec.search) {
             let has_other_points = old.limit.trials != new.limit.trials
                 || old.space != new.space

@@ -136,6 +136,16 @@ impl Cluster {
         Ok(vec![])
     }
 
+    pub(in crate::cluster) fn discount_time(
+        &mut self,
+        id: SweepId,
+        ms: u64,
+        at: WallMs,
+    ) -> Outcome {
+        self.sweep_mut(id)?.discount(ms, at);
+        Ok(vec![])
+    }
+
     /// Shifts the timestamps from which time limits are measured. The start times that users see do
     /// not change.
     pub(in crate::cluster) fn shift_times(&mut self, by_ms: i64) -> Vec<Effect> {

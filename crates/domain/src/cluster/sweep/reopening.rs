@@ -24,7 +24,7 @@ impl Cluster {
         let changes_seeds = sweep.spec.train.seeds != spec.train.seeds;
         let (Some(old), Some(new)) = (&sweep.spec.search, &spec.search) else {
             if changes_seeds {
-                sweep.apply_edited_spec(spec, index);
+                sweep.apply_edited_spec(spec, index, at);
                 sweep.reopen_for_repeats(at);
                 return Ok(vec![Effect::SweepExtended { sweep: id }]);
             }
@@ -49,7 +49,7 @@ impl Cluster {
 
         // Work on a copy of the sweep, so that a refused change has no effect.
         let mut continued = sweep.clone();
-        continued.apply_edited_spec(spec, index);
+        continued.apply_edited_spec(spec, index, at);
         let mut effects = Vec::new();
         if changes_search {
             continued.restart(forgives_failures, at)?;

@@ -1,8 +1,10 @@
-//! Moves trials away from workers whose disk is full or read-only, and names the outputs that fill
-//! such a disk.
+//! Moves trials away from workers whose disk is full or read-only, keeps their waiting off time
+//! limits, and names the outputs that fill such a disk.
 
-use crate::cluster::Cluster;
-use crate::id::{AttemptId, WorkerId};
+use std::collections::BTreeSet;
+
+use crate::cluster::{Cluster, Sweep};
+use crate::id::{AttemptId, SweepId, TrialId, WorkerId};
 use crate::leader::{Action, Leader, Pending, Time};
 use crate::messages::command::Command;
 use crate::placement::Load;
@@ -54,6 +56,46 @@ impl Leader {
         Some(self.propose(vec![Command::Resize { id }], Pending::default()))
     }
 
+    /// Notes the sweeps that only wait for disk space. When such a wait ends, takes it off the
+    /// sweep's `search.limit.time`. Nothing is proposed earlier, because the disk of the log may be
+    /// full too.
+    pub(in crate::leader) fn discount_waits_for_disk(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+    ) -> Vec<Action> {
+        let statuses = self.contacts.values().map(|contact| &contact.status);
+        let attempts = statuses.flat_map(|status| &status.waiting_for_disk);
+        let trials: BTreeSet<TrialId> = attempts.map(|attempt| attempt.trial).collect();
+        let stalled: BTreeSet<SweepId> = trials
+            .iter()
+            .filter_map(|trial| cluster.sweep(trial.sweep))
+            .filter(|sweep| is_stalled(cluster, sweep, &trials))
+            .map(|sweep| sweep.id)
+            .collect();
+        for sweep in &stalled {
+            self.waiting_for_disk.entry(*sweep).or_insert(time.now);
+        }
+
+        let ended = self
+            .waiting_for_disk
+            .extract_if(.., |sweep, _| !stalled.contains(sweep));
+        let mut actions = Vec::new();
+        for (sweep, since) in ended.collect::<Vec<_>>() {
+            let command = Command::DiscountTime {
+                sweep,
+                ms: time.now.since(since),
+                at: time.wall,
+            };
+            let pending = Pending {
+                closes: Some(sweep),
+                ..Pending::default()
+            };
+            actions.push(self.propose(vec![command], pending));
+        }
+        actions
+    }
+
     fn can_move(&self, cluster: &Cluster, id: AttemptId, load: &Load) -> bool {
         let is_running = cluster
             .current(id)
@@ -75,4 +117,16 @@ impl Leader {
         // The attempts that are already moving will take idle slots, too.
         idle.count() > self.moving.iter().filter(|other| **other != id).count()
     }
+}
+
+/// Whether a sweep spends its time limit although all trials that have begun are among `waiting`.
+fn is_stalled(cluster: &Cluster, sweep: &Sweep, waiting: &BTreeSet<TrialId>) -> bool {
+    let stands_still = |number: &u32| {
+        let is_queued = |trial| cluster.is_queued(sweep, trial);
+        waiting.contains(&sweep.id_of(*number)) || sweep.live_trial(*number).is_some_and(is_queued)
+    };
+    sweep.spec.has_time_limit()
+        && sweep.runs_on_workers()
+        && !sweep.running().is_empty()
+        && sweep.running().iter().all(stands_still)
 }
