@@ -123,7 +123,7 @@ def test_a_repeat_is_its_callers_and_hidden_files_stay_hidden(project: Project) 
 def test_only_its_owner_runs_a_trial_with_a_personal_key(project: Project) -> None:
     carl, dora = (project.user(name, "user") for name in ["carl", "dora"])
     carl.environment = {**os.environ, "SHOP_TOKEN": "k7Qw2walnut9Zx", "MODE": "fast"}
-    project.write("train.py", LOGS)
+    project.write("train.py", LOGS + "open('state', 'w').write('1')\nbonfire.save('state')\n")
     plain, personal = (carl.sweep(env=[name])[0]["trial"] for name in ["MODE", "SHOP_TOKEN"])
 
     assert dora.json("trial", "repeat", plain)["owner"] == "dora"
